@@ -12,7 +12,7 @@ use quorate_admin::api::{
 };
 use quorate_admin::{ClientControl, Reply, Span};
 use quorate_core::{SystemClock, TokioRuntime, WallClock};
-use quorate_member::Member;
+use quorate_wiring::Member;
 use quorate_model::RouteList;
 use quorate_model::ban::{Ban, BanSubject};
 use quorate_model::client_id::ClientId;

@@ -12,7 +12,7 @@ use quorate_admin::{Check, ClientControl, Control, Metric, Reply};
 use quorate_conf::{Config, CoreAddress};
 use quorate_core::tier::{CoreNode, JoinOrder, Phase, Standing, Step};
 use quorate_core::{Role, TokioRuntime};
-use quorate_member::Member;
+use quorate_wiring::Member;
 use quorate_model::ids::{NodeId, Timestamp, TokenId};
 use quorate_model::node_name::NodeName;
 use quorate_model::token::{Token, TokenRole};

@@ -16,7 +16,7 @@ use quorate_discovery::{
     AddressType, Dns, DnsConfig, Etcd, EtcdConfig, Files, Fixed, K8s, K8sConfig, Mcast,
     McastConfig, Own, RecordType, Search, SearchStatus, Server, Strategy,
 };
-use quorate_member::Member;
+use quorate_wiring::Member;
 use quorate_model::ids::ClusterId;
 use quorate_model::member::Roles;
 use quorate_transport::admission::MeetError;

@@ -11,7 +11,7 @@ use quorate_admin::api::{
 use quorate_admin::{Check, ClientControl, Control, Metric, Reply};
 use quorate_conf::Config;
 use quorate_core::tier::Sought;
-use quorate_member::Member;
+use quorate_wiring::Member;
 use quorate_replicant::{EnterError, Replicant, Standing};
 use tokio::time::Instant;
 

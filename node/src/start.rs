@@ -11,7 +11,7 @@ use quorate_broker::{Neighbours, Tenure};
 use quorate_conf::{ByteSize, Config, HumanDuration, Isolation, Loaded};
 use quorate_core::tier::{Beginning, CoreNode, NodeError, NodeSettings, Surroundings};
 use quorate_core::{CoreConfig, MostWaiting, SystemClock, TokioRuntime};
-use quorate_member::{Heeding, Member, fence, send_away};
+use quorate_wiring::{Heeding, Member, fence, send_away};
 use quorate_model::member::Roles;
 use quorate_model::rules::AutocleanPolicy;
 use quorate_replicant::{Replicant, ReplicantSettings};

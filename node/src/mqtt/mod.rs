@@ -12,7 +12,7 @@ use quorate_admin::api::{Code, Problem};
 use quorate_broker::{Broker, ListenerError, Neighbours, StartError};
 use quorate_conf::Config;
 use quorate_core::TokioRuntime;
-use quorate_member::{ClusterPlane, Member};
+use quorate_wiring::{ClusterPlane, Member};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::task::JoinError;
 

@@ -4,7 +4,7 @@
 // Each test file uses a part of it.
 #![allow(dead_code)]
 
-#[path = "../../../admin/tests/common/scripted_node.rs"]
+#[path = "../../admin/tests/common/scripted_node.rs"]
 pub(crate) mod scripted_node;
 
 use std::io::Write;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_core::tier::CoreNode;
 use quorate_core::{Core, Role};
-use quorate_member::Member;
+use quorate_wiring::Member;
 use quorate_model::client_id::ClientId;
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_model::topic_filter::TopicFilter;

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use quorate_member::Member;
+use quorate_wiring::Member;
 use quorate_model::member::Roles;
 use quorate_model::node_name::NodeName;
 

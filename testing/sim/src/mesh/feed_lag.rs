@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, TokioInstant};
 use quorate_core::Role;
-use quorate_member::Member;
+use quorate_wiring::Member;
 use quorate_model::command::Command;
 use quorate_model::topic_filter::TopicFilter;
 

@@ -9,7 +9,7 @@ use quorate_broker::{
 };
 use quorate_core::tier::{Beginning, NodeSettings};
 use quorate_core::{CompactionConfig, CoreConfig};
-use quorate_member::Heeding;
+use quorate_wiring::Heeding;
 use quorate_model::cluster::ClusterName;
 use quorate_model::retained::RetainedBound;
 use quorate_mqtt::limits::Limits;

@@ -14,7 +14,7 @@ use quorate_core::tier::{
     CoreNode, DiskError, FaultPoint, JoinOrder, NodeIdentity, Phase, Surroundings,
 };
 use quorate_core::{IoMode, WallClock};
-use quorate_member::{ClusterPlane, Member, fence};
+use quorate_wiring::{ClusterPlane, Member, fence};
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_raft_store::{Engine, StoreError};
 use quorate_replicant::{self as replicant, Replicant, ReplicantIdentity};

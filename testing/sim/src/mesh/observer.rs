@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quorate_broker::Neighbours;
 use quorate_core::ApplyObserver;
-use quorate_member::Heeding;
+use quorate_wiring::Heeding;
 use quorate_model::change::Change;
 use quorate_model::reply::Applied;
 use quorate_model::state::ClusterState;
