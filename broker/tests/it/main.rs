@@ -1,0 +1,18 @@
+//! Integration tests, linked as one binary.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod authentication;
+mod broken_invariant;
+mod carriers;
+mod conformance;
+mod kept_sessions;
+mod neighbours;
+mod operator;
+mod passwords;
+mod quic;
+mod reactors;
+mod replays;
+mod retained_order;
+mod smoke;
+mod support;

@@ -1,0 +1,8 @@
+//! Integration tests, linked as one binary.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod api;
+mod common;
+mod hostile;
+mod socket;

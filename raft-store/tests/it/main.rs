@@ -1,0 +1,15 @@
+//! Integration tests, linked as one binary.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod common;
+mod corruption;
+mod faulty_disk;
+mod mutants;
+mod power_loss;
+mod recovery;
+mod segment_files;
+mod sigkill;
+mod sled_files;
+mod store;
+mod suite;

@@ -1,0 +1,10 @@
+//! Integration tests, linked as one binary.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod calls;
+mod detours;
+mod flows;
+mod hostile;
+mod refusals;
+mod support;
