@@ -27,7 +27,7 @@ pub(crate) struct PeerServer<R: Runtime> {
     leading: ReadRounds,
     rivals: Arc<Rivals>,
     takeover: mpsc::Sender<NodeId>,
-    receiver: Mutex<SnapshotReceiver>,
+    receiver: Arc<Mutex<SnapshotReceiver>>,
 }
 
 impl<R: Runtime> PeerServer<R> {
@@ -45,7 +45,7 @@ impl<R: Runtime> PeerServer<R> {
             leading,
             rivals,
             takeover,
-            receiver: Mutex::new(SnapshotReceiver::new(limit, check)),
+            receiver: Arc::new(Mutex::new(SnapshotReceiver::new(limit, check))),
         }
     }
 
@@ -153,7 +153,7 @@ impl<R: Runtime> PeerServer<R> {
 
     /// The receiver stays locked: a repeated call waits for the first one.
     async fn install(&self, from: NodeId, transfer: u64) -> Result<PeerResponse, Refusal> {
-        let mut receiver = self.receiver.lock().await;
+        let mut receiver = Arc::clone(&self.receiver).lock_owned().await;
         if let Some(vote) = receiver.installed(from, transfer) {
             return Ok(PeerResponse::SnapshotInstalled { vote });
         }
@@ -162,16 +162,21 @@ impl<R: Runtime> PeerServer<R> {
             meta: received.meta,
             snapshot: Box::new(received.file),
         };
-        let raft = &self.group.raft;
-        let installed = raft.install_full_snapshot(received.vote, snapshot).await;
-        let vote = installed.map_err(|_| Refusal::Stopped)?.vote;
-        // A later vote than the sender's means that openraft refused.
-        if vote <= received.vote {
-            self.rivals.note_leader();
-            receiver.note_installed(from, transfer, WireVote::from(&vote));
-        }
-        let vote = WireVote::from(&vote);
-        Ok(PeerResponse::SnapshotInstalled { vote })
+        let (raft, rivals) = (self.group.raft.clone(), Arc::clone(&self.rivals));
+        // Installing may outlast the call. A task finishes it even if the call is cancelled, so
+        // that the leader's retry finds the result instead of sending the snapshot again.
+        let installation = R::spawn(async move {
+            let installed = raft.install_full_snapshot(received.vote, snapshot).await;
+            let vote = installed.map_err(|_| Refusal::Stopped)?.vote;
+            // A later vote than the sender's means that openraft refused.
+            if vote <= received.vote {
+                rivals.note_leader();
+                receiver.note_installed(from, transfer, WireVote::from(&vote));
+            }
+            let vote = WireVote::from(&vote);
+            Ok(PeerResponse::SnapshotInstalled { vote })
+        });
+        installation.await.map_err(|_| Refusal::Stopped)?
     }
 
     /// Only a leader gives its lead away.

@@ -48,6 +48,8 @@ pub(crate) enum FrameKind {
     Response = 2,
     /// Of a flow: its number counts the frames, and nothing answers it.
     OneWay = 3,
+    /// Cancels the request with the same call ID. Valid wherever a request is.
+    Cancel = 4,
 }
 
 /// Why a stream is given up, and its connection with it.
@@ -181,7 +183,7 @@ fn take_frame(
     let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
         return Ok(None);
     };
-    let (length, call) = parse_header(header, kind, limit)?;
+    let (length, kind, call) = parse_header(header, kind, limit)?;
     if bytes.len() < HEADER_BYTES + length {
         return Ok(None);
     }
@@ -195,7 +197,7 @@ fn missing_bytes(begun: &[u8], kind: FrameKind, limit: usize) -> Result<usize, F
     let Some(header) = begun.first_chunk::<HEADER_BYTES>() else {
         return Ok(HEADER_BYTES - begun.len());
     };
-    let (length, _) = parse_header(header, kind, limit)?;
+    let (length, ..) = parse_header(header, kind, limit)?;
     Ok((HEADER_BYTES + length).saturating_sub(begun.len()))
 }
 
@@ -235,19 +237,21 @@ fn parse_header(
     header: &[u8; HEADER_BYTES],
     kind: FrameKind,
     limit: usize,
-) -> Result<(usize, u64), FrameError> {
+) -> Result<(usize, FrameKind, u64), FrameError> {
     let mut header = &header[..];
     let length = header.get_u32_le() as usize;
     let (expected, found) = (kind as u8, header.get_u8());
-    if found != expected {
-        return Err(FrameError::Kind { expected, found });
-    }
+    let kind = match kind {
+        _ if found == expected => kind,
+        FrameKind::Request if found == FrameKind::Cancel as u8 => FrameKind::Cancel,
+        _ => return Err(FrameError::Kind { expected, found }),
+    };
     header.advance(3);
     let call = header.get_u64_le();
     if length > limit {
         return Err(FrameError::TooLarge { length, limit });
     }
-    Ok((length, call))
+    Ok((length, kind, call))
 }
 
 #[cfg(test)]

@@ -6,6 +6,9 @@
 //! ```
 //!
 //! A stream a message costs several times as much.
+//!
+//! Dropping a call, for example on timeout, sends a cancel frame, and the server drops the
+//! handler. Each call reserves a queue slot for that frame, so cancelling never has to wait.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,8 +16,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::{AbortHandle, Abortable, Aborted};
 use futures::stream::FuturesUnordered;
-use quinn::{RecvStream, SendStream};
+use quinn::{RecvStream, SendStream, VarInt};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::connection::Line;
@@ -25,10 +29,12 @@ use crate::tasks::TaskGroup;
 /// Requests up to this size share a stream; larger ones would hold the others
 /// up and get one of their own.
 pub(crate) const SMALL_BYTES: usize = 16 * 1024;
-/// Calls that one side may have waiting in one lane.
+/// Capacity of the write queue. Because each call reserves a slot, this also bounds the calls in
+/// flight; further callers wait.
 const QUEUE_FRAMES: usize = 1024;
-/// Requests that are served at once from one stream; more wait unread.
-const SERVED_AT_ONCE: usize = 1024;
+/// Requests that are served at once from one stream; more wait unread. A well-behaved caller
+/// stays below this limit, so its cancel frames are always read.
+const SERVED_AT_ONCE: usize = QUEUE_FRAMES;
 const SERVED_TO_A_STRANGER: usize = 1;
 
 /// The calling end of a lane.
@@ -36,6 +42,8 @@ const SERVED_TO_A_STRANGER: usize = 1;
 pub(crate) struct Lane {
     queue: mpsc::Sender<Frame>,
     waiting: Arc<Waiting>,
+    /// Dropping this resets the stream, which discards a partly sent request.
+    _reset_on_drop: oneshot::Sender<()>,
 }
 
 /// Calls without an answer yet.
@@ -50,10 +58,11 @@ struct Waiting {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LaneClosed;
 
-/// Forgets a call also when its future is dropped.
+/// A call in flight. Cancels the call if dropped before the response has arrived.
 struct Pending<'a> {
     waiting: &'a Waiting,
     call: u64,
+    cancel_slot: Option<mpsc::Permit<'a, Frame>>,
 }
 
 impl Lane {
@@ -62,16 +71,22 @@ impl Lane {
         tasks: &TaskGroup,
         line: &Line,
         preface: Preface,
-        (send, receive): (SendStream, RecvStream),
+        (mut send, receive): (SendStream, RecvStream),
         limit: usize,
     ) -> Self {
         let (queue, frames) = mpsc::channel(QUEUE_FRAMES);
         let waiting = Arc::<Waiting>::default();
         let (written, read) = (Arc::clone(&waiting), Arc::clone(&waiting));
+        let (reset_on_drop, dropped) = oneshot::channel();
         tasks.spawn(async move {
             let preface = Bytes::copy_from_slice(&preface.encode());
             // The reader notices whatever ends the stream.
-            let _ = write_frames(send, Some(preface), frames).await;
+            tokio::select! {
+                biased;
+                _ = dropped => {}
+                _ = write_frames(&mut send, Some(preface), frames) => {}
+            }
+            let _ = send.reset(VarInt::default());
             written.close();
         });
         let line = line.clone();
@@ -81,16 +96,23 @@ impl Lane {
             }
             read.close();
         });
-        Self { queue, waiting }
+        Self {
+            queue,
+            waiting,
+            _reset_on_drop: reset_on_drop,
+        }
     }
 
     pub(crate) async fn call(&self, request: Bytes) -> Result<Bytes, LaneClosed> {
+        let mut slots = self.queue.reserve_many(2).await.map_err(|_| LaneClosed)?;
+        let request_slot = slots.next().ok_or(LaneClosed)?;
         let (sender, answer) = oneshot::channel();
         let call = self.waiting.next.fetch_add(1, Ordering::Relaxed);
         self.waiting.lock().insert(call, sender);
         let _pending = Pending {
             waiting: &self.waiting,
             call,
+            cancel_slot: slots.next(),
         };
         // After the insertion: whoever closes the lane sees the call, or the
         // call sees that it is closed.
@@ -102,7 +124,7 @@ impl Lane {
             call,
             body: request,
         };
-        self.queue.send(frame).await.map_err(|_| LaneClosed)?;
+        request_slot.send(frame);
         answer.await.map_err(|_| LaneClosed)
     }
 
@@ -142,7 +164,14 @@ impl Waiting {
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        self.waiting.lock().remove(&self.call);
+        let is_unanswered = self.waiting.lock().remove(&self.call).is_some();
+        if is_unanswered && let Some(slot) = self.cancel_slot.take() {
+            slot.send(Frame {
+                kind: FrameKind::Cancel,
+                call: self.call,
+                body: Bytes::new(),
+            });
+        }
     }
 }
 
@@ -158,13 +187,14 @@ pub(crate) async fn read_preface(receive: &mut RecvStream) -> Option<Result<Pref
 pub(crate) async fn serve_stream(
     caller: Caller,
     service: Service,
-    (send, mut receive): (SendStream, RecvStream),
+    (mut send, mut receive): (SendStream, RecvStream),
     serve: Arc<dyn Serve>,
     limit: usize,
 ) -> Result<(), FrameError> {
     let (answers, frames) = mpsc::channel(QUEUE_FRAMES);
-    let mut writer = std::pin::pin!(write_frames(send, None, frames));
+    let mut writer = std::pin::pin!(write_frames(&mut send, None, frames));
     let mut handlers = FuturesUnordered::new();
+    let mut abort_handles = BTreeMap::<u64, AbortHandle>::new();
     let mut reader = FrameReader::new(FrameKind::Request, limit);
     let at_once = match &caller {
         Caller::Stranger(_) => SERVED_TO_A_STRANGER,
@@ -174,8 +204,16 @@ pub(crate) async fn serve_stream(
         while handlers.len() < at_once
             && let Some(frame) = reader.next()?
         {
+            if frame.kind == FrameKind::Cancel {
+                if let Some(handle) = abort_handles.remove(&frame.call) {
+                    handle.abort();
+                }
+                continue;
+            }
+            let (handle, registration) = AbortHandle::new_pair();
+            abort_handles.insert(frame.call, handle);
             let answer = serve.serve(caller.clone(), service, frame.body);
-            handlers.push(respond(frame.call, answer));
+            handlers.push(Abortable::new(respond(frame.call, answer), registration));
         }
         tokio::select! {
             chunk = receive.read_chunk(usize::MAX, true), if handlers.len() < at_once => {
@@ -186,7 +224,9 @@ pub(crate) async fn serve_stream(
                     Err(_) => return Ok(()),
                 }
             }
-            Some(frame) = handlers.next() => {
+            Some(response) = handlers.next() => {
+                let Ok(frame) = response else { continue };
+                abort_handles.remove(&frame.call);
                 // The writer makes room for it: it has to run meanwhile.
                 tokio::select! {
                     sent = answers.send(frame) => if sent.is_err() { return Ok(()) },
@@ -210,12 +250,14 @@ async fn respond(call: u64, answer: impl Future<Output = Bytes>) -> Frame {
 
 async fn finish(
     answers: mpsc::Sender<Frame>,
-    mut handlers: FuturesUnordered<impl Future<Output = Frame>>,
+    mut handlers: FuturesUnordered<impl Future<Output = Result<Frame, Aborted>>>,
     writer: impl Future<Output = Result<(), quinn::WriteError>>,
 ) {
     let handled = async move {
-        while let Some(frame) = handlers.next().await {
-            if answers.send(frame).await.is_err() {
+        while let Some(response) = handlers.next().await {
+            if let Ok(frame) = response
+                && answers.send(frame).await.is_err()
+            {
                 return;
             }
         }
@@ -226,7 +268,7 @@ async fn finish(
 /// Writes what is queued, all that waits in one go, until nobody can queue any
 /// more; then ends the stream.
 async fn write_frames(
-    mut send: SendStream,
+    send: &mut SendStream,
     preface: Option<Bytes>,
     mut frames: mpsc::Receiver<Frame>,
 ) -> Result<(), quinn::WriteError> {

@@ -60,8 +60,8 @@ impl KnownPeer {
 
 /// Answers what others ask.
 pub trait Serve: Send + Sync + 'static {
-    /// Whatever the bytes are, there is an answer. It is dropped when the
-    /// connection ends.
+    /// Returns the response to a request, even to a malformed one. The future must be cancel-safe:
+    /// it is dropped when the caller abandons the call or the connection closes.
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes>;
 
     /// Takes in what a node sends one way. Who drops the flow before its end tells

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod calls;
+mod cancellation;
 mod detours;
 mod flows;
 mod hostile;

@@ -1,0 +1,80 @@
+//! A call that the caller abandons stops running on the server.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use quorate_transport::{Caller, Serve, Service};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::support::{Blueprint, SECOND, authority};
+
+/// Answers empty requests and hangs on all others. Counts the handlers that hang.
+struct Hanging(watch::Sender<usize>);
+
+struct Running(watch::Sender<usize>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}
+
+impl Serve for Hanging {
+    fn serve(&self, _: Caller, _: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
+        let count = self.0.clone();
+        Box::pin(async move {
+            if request.is_empty() {
+                return request;
+            }
+            count.send_modify(|count| *count += 1);
+            let _running = Running(count);
+            std::future::pending().await
+        })
+    }
+}
+
+/// Starts `calls` calls and abandons all of them once `started` handlers run.
+async fn abandon(calls: usize, started: usize, request_bytes: usize) {
+    let authority = authority(1);
+    let (count, mut running) = watch::channel(0);
+    let mut server = Blueprint::new(2, &authority);
+    server.serve = Arc::new(Hanging(count));
+    let (client, server) = (Blueprint::new(1, &authority).start(), server.start());
+    client.knows(&server);
+    let call = |bytes| {
+        let request = Bytes::from(vec![0; bytes]);
+        client
+            .transport
+            .call(server.id, Service::Log, request, 60 * SECOND)
+    };
+    call(0).await.unwrap();
+
+    tokio::select! {
+        results = join_all((0..calls).map(|_| call(request_bytes))) => panic!("{:?}", results[0]),
+        _ = running.wait_for(|count| *count >= started) => {}
+    }
+
+    let stopped = timeout(30 * SECOND, running.wait_for(|count| *count == 0));
+    assert!(
+        stopped.await.is_ok(),
+        "abandoned handlers are still running"
+    );
+    call(0).await.unwrap();
+}
+
+#[tokio::test]
+async fn abandoned_call_is_cancelled() {
+    abandon(1, 1, 10).await;
+}
+
+#[tokio::test]
+async fn abandoned_call_on_a_dedicated_stream_is_cancelled() {
+    abandon(1, 1, 100_000).await;
+}
+
+#[tokio::test]
+async fn calls_are_cancelled_while_the_stream_is_saturated() {
+    abandon(5_000, 1_000, 10).await;
+}
