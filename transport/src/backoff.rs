@@ -1,22 +1,51 @@
-//! How long a dialer waits after its failures. Pure.
+//! Exponential backoff for retries.
 
 use std::time::Duration;
 
-const FIRST: Duration = Duration::from_millis(50);
-
-/// Doubles from 50 ms to a cap; each pause is drawn from its upper half, so
-/// that nodes which failed together do not come back together.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Backoff {
+/// A retry delay that doubles after each failure, up to a maximum.
+#[derive(Debug, Clone)]
+pub struct Backoff {
+    first: Duration,
+    max: Duration,
     failures: u32,
 }
 
 impl Backoff {
-    /// `draw` is uniform in 0..1.
-    pub(crate) fn next(&mut self, cap: Duration, draw: f64) -> Duration {
-        let doubled = FIRST.saturating_mul(1 << self.failures.min(16));
+    pub const fn new(first: Duration, max: Duration) -> Self {
+        Self {
+            first,
+            max,
+            failures: 0,
+        }
+    }
+
+    /// Records a failure and returns the delay before the next attempt.
+    pub fn next_delay(&mut self) -> Duration {
+        self.next_delay_up_to(self.max)
+    }
+
+    /// Like [`Self::next_delay`], for callers whose maximum depends on the error.
+    pub(crate) fn next_delay_up_to(&mut self, max: Duration) -> Duration {
+        let delay = self.first.saturating_mul(1 << self.failures.min(16));
         self.failures = self.failures.saturating_add(1);
-        doubled.min(cap).mul_f64(0.5 + draw.clamp(0.0, 1.0) / 2.0)
+        delay.min(max)
+    }
+
+    /// Records a failure and sleeps until the next attempt is due.
+    pub async fn wait(&mut self) {
+        tokio::time::sleep(self.next_delay()).await;
+    }
+
+    /// Records a success.
+    pub const fn reset(&mut self) {
+        self.failures = 0;
+    }
+}
+
+/// The backoff for RPCs between nodes. Its maximum is low because it adds to the failover time.
+impl Default for Backoff {
+    fn default() -> Self {
+        Self::new(Duration::from_millis(50), Duration::from_millis(250))
     }
 }
 
@@ -25,13 +54,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grows_to_its_cap_and_jitters() {
-        let cap = Duration::from_secs(1);
-        let mut backoff = Backoff::default();
-        let longest: Vec<u128> = (0..7).map(|_| backoff.next(cap, 1.0).as_millis()).collect();
-        assert_eq!(longest, [50, 100, 200, 400, 800, 1000, 1000]);
-        for _ in 0..100 {
-            assert_eq!(backoff.next(cap, 0.0), cap / 2);
-        }
+    fn delay_doubles_up_to_the_maximum_until_reset() {
+        let max = Duration::from_secs(1);
+        let mut backoff = Backoff::new(Duration::from_millis(50), max);
+        let delays: Vec<u128> = (0..6).map(|_| backoff.next_delay().as_millis()).collect();
+        assert_eq!(delays, [50, 100, 200, 400, 800, 1000]);
+        assert!((0..100).all(|_| backoff.next_delay() == max));
+        backoff.reset();
+        assert_eq!(backoff.next_delay().as_millis(), 50);
     }
 }

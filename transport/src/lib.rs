@@ -44,6 +44,7 @@ mod verifier;
 mod whereabouts;
 
 pub use authority::{Authority, AuthorityError, CLOCK_SKEW, NODE_LIFETIME, NodeKey, NodePublicKey};
+pub use backoff::Backoff;
 pub use config::{TransportConfig, TransportLimits, TransportTiming};
 pub use cookie::{CookieKey, Prover};
 pub use courier::{Courier, NoMessages, Way, hand_over};

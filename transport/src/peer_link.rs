@@ -215,7 +215,9 @@ impl PeerLink {
             let pause = {
                 let mut state = self.lock();
                 self.note(&mut state, &failure);
-                state.backoff.next(cap, transport.draw())
+                // Jitter keeps nodes that failed together from redialing together.
+                let jitter = 0.5 + transport.draw() / 2.0;
+                state.backoff.next_delay_up_to(cap).mul_f64(jitter)
             };
             self.tell();
             let mut changed = self.changed.subscribe();
@@ -256,7 +258,7 @@ impl PeerLink {
     pub(crate) fn adopt(&self, connection: Arc<Connection>) {
         {
             let mut state = self.lock();
-            state.backoff = Backoff::default();
+            state.backoff.reset();
             state.failure = None;
             state.refusing_since = None;
             state.warned_of.clear();
@@ -280,7 +282,7 @@ impl PeerLink {
 
     /// Ends the pause between two attempts.
     pub(crate) fn dial_now(&self) {
-        self.lock().backoff = Backoff::default();
+        self.lock().backoff.reset();
         self.tell();
     }
 
