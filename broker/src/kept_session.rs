@@ -59,7 +59,8 @@ pub(crate) enum Reading {
     Along,
     /// It has all before that message, and is about to read along.
     Joining(MessageNumber),
-    /// It has all before that message, and is asked for alone or has no room for more.
+    /// Behind the tail at offset `next`. `is_asked` is set while the session is in the catch-up
+    /// queue; otherwise it is offline or its outbound queue is full.
     Apart { next: MessageNumber, is_asked: bool },
 }
 

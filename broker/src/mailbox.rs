@@ -8,7 +8,7 @@ use mio::Waker;
 use quorate_model::client_id::ClientId;
 use quorate_model::control::ClientReport;
 use quorate_model::ids::Epoch;
-use quorate_model::shard::{Dealt, LogRead, Portion};
+use quorate_model::shard::{Dealt, Portion};
 use quorate_model::topic_filter::TopicFilter;
 use quorate_model::will::Will;
 use quorate_mqtt::message::{Message, SessionNumber};
@@ -21,7 +21,6 @@ use crate::message_log::{LogWaiter, Round};
 use crate::neighbours::{Orphans, Outstanding, Received};
 use crate::proposals::Answer;
 use crate::routing::Target;
-use crate::session_table::SessionKey;
 
 /// With more than that in messages, it is not filled further.
 const CROWDED_BYTES: usize = 8 * 1024 * 1024;
@@ -60,12 +59,10 @@ pub(crate) enum Mail {
     LogEnds,
     /// What has come to a shard of the message log for sessions that read along.
     Found(Arc<Round>),
-    /// The same for a single session. None if it could not be read.
-    FoundFor {
-        session: SessionKey,
-        number: SessionNumber,
-        read: LogRead,
-        portion: Option<Portion>,
+    /// The response to a catch-up read; `None` if the read failed.
+    CatchUp {
+        shard: u8,
+        response: Option<Portion>,
     },
     /// What there is for the members of a group out of a shard. None without an answer, and with none
     /// if the log has nothing for the group.
@@ -118,7 +115,7 @@ pub(crate) enum Mail {
 impl Mail {
     /// Whether it is what the message log has for sessions that the cluster keeps.
     pub(crate) const fn is_for_kept_sessions(&self) -> bool {
-        matches!(self, Self::Found(_) | Self::FoundFor { .. })
+        matches!(self, Self::Found(_) | Self::CatchUp { .. })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The cluster's message log, as this node's clients write to it and read it.
 
+mod catch_up;
 mod content;
 mod pull;
 mod tail;
@@ -9,6 +10,7 @@ mod writer;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+pub(crate) use catch_up::{CatchUpQueue, Cursor};
 pub(crate) use content::{ClientMark, Content};
 pub(crate) use pull::{Members, Pull};
 use quorate_model::session::Position;

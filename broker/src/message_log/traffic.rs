@@ -5,12 +5,11 @@ use std::sync::atomic::Ordering;
 
 use quorate_model::reply::Reply;
 use quorate_model::shard::{Dealt, GroupWish, LogRead, Portion};
-use quorate_mqtt::message::SessionNumber;
 
 use super::{Answered, LogWaiter, LogWaiters, Question};
 use crate::control_plane::{Decided, Unavailable};
 use crate::mailbox::Mail;
-use crate::seat::{ReactorNumber, Seat};
+use crate::seat::ReactorNumber;
 use crate::shared::Shared;
 
 impl Shared {
@@ -75,7 +74,7 @@ impl Shared {
             shard,
             from: question.from,
             known: question.known,
-            client: None,
+            sessions: Vec::new(),
             is_urgent: question.is_urgent,
         };
         let shared = Arc::clone(self);
@@ -125,18 +124,13 @@ impl Shared {
         self.control.take_for_group(wish, Box::new(done));
     }
 
-    /// For a session that is behind the others.
-    pub(crate) fn ask_log_for(self: &Arc<Self>, seat: Seat, number: SessionNumber, read: LogRead) {
-        let shared = Arc::clone(self);
-        let question = read.clone();
-        let done = move |portion: Result<Portion, Unavailable>| {
-            shared.mailboxes[seat.reactor.index()].put(Mail::FoundFor {
-                session: seat.session,
-                number,
-                read,
-                portion: portion.ok(),
-            });
+    /// Sends a catch-up read. The response arrives in the reactor's mailbox.
+    pub(crate) fn send_catch_up_read(self: &Arc<Self>, reactor: ReactorNumber, read: LogRead) {
+        let (shared, shard) = (Arc::clone(self), read.shard);
+        let done = move |response: Result<Portion, Unavailable>| {
+            let response = response.ok();
+            shared.mailboxes[reactor.index()].put(Mail::CatchUp { shard, response });
         };
-        self.control.read_log(question, Box::new(done));
+        self.control.read_log(read, Box::new(done));
     }
 }

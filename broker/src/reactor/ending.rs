@@ -193,6 +193,7 @@ impl Reactor {
         for filter in filters {
             self.leave_router(session, filter);
         }
+        self.log.cancel_catch_up(session);
         let mut entry = self.sessions.remove(session);
         let sessions = &self.shared.metrics.sessions;
         sessions.fetch_sub(1, Ordering::Relaxed);

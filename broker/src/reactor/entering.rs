@@ -240,6 +240,7 @@ impl Reactor {
         entry.session.keep(&received, &taken);
         let kept = KeptSession::new(entrance.session, progress, entrance.seen, shards);
         entry.kept = Some(Box::new(kept));
+        self.log.cancel_catch_up(session);
         for subscription in entrance.subscriptions {
             self.subscribe_again(session, subscription);
         }

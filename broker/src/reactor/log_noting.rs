@@ -196,6 +196,7 @@ impl Reactor {
             kept.reading[shard] = Reading::apart(next);
         }
         kept.returning = None;
+        self.log.cancel_catch_up(session);
         kept.is_leaving = true;
         self.note(session);
         self.leave_when_decided(session);

@@ -1,7 +1,7 @@
 //! Messages out of the message log, for sessions that the cluster keeps.
 //!
 //! ```text
-//! connected ── far behind: asked for alone <───────────── has room again
+//! connected ── far behind: catch-up queue <────────────── has room again
 //!    |                |                                        |
 //!    `── near ── Joining ── covered by a round ── Along ── no room: Apart
 //! ```
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use quorate_model::client_id::ClientId;
 use quorate_model::ids::{MessageNumber, Timestamp};
-use quorate_model::shard::{Found, LogRead, Portion};
+use quorate_model::shard::{Found, Portion};
 use quorate_mqtt::message::{Passing, SessionNumber, Traits};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::session::{Delivered, LogPlace};
@@ -20,9 +20,12 @@ use super::log_writing::LogQueue;
 use crate::connection::ConnectionKey;
 use crate::kept_session::Reading;
 use crate::mailbox::Mail;
-use crate::message_log::{Content, Round};
+use crate::message_log::{CatchUpQueue, Content, Cursor, Round};
 use crate::routing::{LogOrigin, Routed, Target};
 use crate::session_table::SessionKey;
+
+/// Bounds the work of one reactor turn. The rest of a catch-up response is read again.
+const MAX_CATCH_UP_DELIVERIES: usize = 32_768;
 
 /// What a reactor has to do with the message log.
 #[derive(Debug, Default)]
@@ -31,6 +34,8 @@ pub(super) struct LogDesk {
     pub(super) reach: Vec<MessageNumber>,
     /// Who is to read along.
     joining: Vec<Vec<(SessionKey, SessionNumber)>>,
+    /// Sessions that lag behind the tail, by shard.
+    catch_up: Vec<CatchUpQueue<SessionKey>>,
     pub(super) queues: Vec<LogQueue>,
     /// Those whose progress the cluster is to be told.
     pub(super) noting: Vec<(SessionKey, SessionNumber)>,
@@ -69,6 +74,14 @@ impl LogDesk {
         self.reach.resize(shards, MessageNumber::default());
         self.joining.resize_with(shards, Vec::new);
         self.queues.resize_with(shards, LogQueue::default);
+        self.catch_up.resize_with(shards, CatchUpQueue::new);
+    }
+
+    /// Must be called when a session is removed or its cursors are reset.
+    pub(super) fn cancel_catch_up(&mut self, session: SessionKey) {
+        for queue in &mut self.catch_up {
+            queue.remove(session);
+        }
     }
 }
 
@@ -86,6 +99,7 @@ impl Reactor {
             let ends = kept.ends(&self.log.reach);
             kept.reading = ends.into_iter().map(Reading::apart).collect();
             kept.returning = None;
+            self.log.cancel_catch_up(session);
             self.read_on(session);
         }
     }
@@ -118,27 +132,31 @@ impl Reactor {
             }
             return;
         }
-        self.read_alone(session, shard, next);
+        self.queue_catch_up(session, shard, next);
     }
 
-    /// Asks for what a session wants from that message on, and nobody else.
-    fn read_alone(&mut self, session: SessionKey, shard: u8, next: MessageNumber) {
+    fn queue_catch_up(&mut self, session: SessionKey, shard: u8, next: MessageNumber) {
         let entry = &mut self.sessions[session];
-        let (number, since) = (entry.session.number(), entry.epoch.revision());
         let Some(kept) = &mut entry.kept else {
             return;
         };
         let is_asked = true;
         kept.reading[usize::from(shard)] = Reading::Apart { next, is_asked };
-        let read = LogRead {
-            shard,
-            from: next,
-            known: since,
-            client: Some(entry.session.client_id().clone()),
-            is_urgent: false,
+        let cursor = Cursor {
+            client: entry.session.client_id().clone(),
+            offset: next,
+            claimed_at: entry.epoch.revision(),
         };
-        let seat = self.seat(session);
-        self.shared.ask_log_for(seat, number, read);
+        self.log.catch_up[usize::from(shard)].push(session, cursor);
+    }
+
+    /// Runs at the end of a turn, so that the sessions queued during the turn share a read.
+    pub(super) fn start_catch_up_reads(&mut self) {
+        for (shard, queue) in (0..).zip(&mut self.log.catch_up) {
+            if let Some(read) = queue.start_read(shard) {
+                self.shared.send_catch_up_read(self.number, read);
+            }
+        }
     }
 
     /// Hands out what has come to a shard to those that read along.
@@ -206,7 +224,7 @@ impl Reactor {
             self.log.joining[shard].push((session, number));
         }
         for (session, next) in behind {
-            self.read_alone(session, round.shard, next);
+            self.queue_catch_up(session, round.shard, next);
         }
         for (session, number) in returned {
             let entry = self.sessions.get(session);
@@ -323,59 +341,52 @@ impl Reactor {
         !is_deferred
     }
 
-    /// What was asked for a session that is behind.
-    pub(super) fn on_found_for(
-        &mut self,
-        session: SessionKey,
-        number: SessionNumber,
-        read: &LogRead,
-        portion: Option<&Portion>,
-    ) {
-        let shard = usize::from(read.shard);
-        let entry = self.sessions.get_mut(session);
-        let entry = entry.filter(|entry| entry.session.number() == number);
-        let Some(kept) = entry.and_then(|entry| entry.kept.as_mut()) else {
-            return;
-        };
-        let Reading::Apart {
-            mut next,
-            is_asked: true,
-        } = kept.reading[shard]
-        else {
-            return;
-        };
-        if read.from != next {
-            // It has been away since, and asked again.
-            return;
-        }
-        kept.reading[shard] = Reading::apart(next);
-        let client = self.sessions[session].session.client_id().clone();
-        for found in portion.into_iter().flat_map(Portion::messages) {
-            if found.number < next {
-                continue;
+    /// Delivers a catch-up response and schedules the next read of each session that it advances.
+    pub(super) fn on_catch_up(&mut self, shard: u8, response: Option<&Portion>) {
+        let index = usize::from(shard);
+        let mut readers = self.log.catch_up[index].finish_read(response);
+        let Some(response) = response else { return };
+        readers.retain(|session, &mut next| {
+            let kept = self.sessions.get(*session).and_then(|it| it.kept.as_ref());
+            let is_asked = true;
+            kept.is_some_and(|kept| kept.reading[index] == Reading::Apart { next, is_asked })
+        });
+        let (mut end, mut deliveries) = (response.next, 0);
+        let mut routed = std::mem::take(&mut self.scratch.routed);
+        for found in response.messages() {
+            if readers.is_empty() || deliveries >= MAX_CATCH_UP_DELIVERIES {
+                end = found.number;
+                break;
             }
-            if let Some(logged) = self.open_logged(read.shard, &found) {
-                let seat = self.seat(session);
-                let target = self.shared.router().read_for(
-                    &logged.message,
-                    logged.origin,
-                    (seat, &client),
-                    &mut self.router_cache,
-                );
-                if let Some(target) = target
-                    && !self.deliver_logged(&logged.message, logged.stamp, target)
-                {
-                    return;
+            let Some(logged) = self.open_logged(shard, &found) else {
+                continue;
+            };
+            self.shared.router().read_among(
+                &logged.message,
+                logged.origin,
+                (self.number, &readers),
+                &mut self.router_cache,
+                &mut self.sessions,
+                &mut routed,
+            );
+            for target in routed.targets.drain(..) {
+                let session = target.session;
+                if found.number < readers[&session] {
+                    continue;
+                }
+                deliveries += 1;
+                if !self.deliver_logged(&logged.message, logged.stamp, target) {
+                    // The session resumes from this message once its outbound queue has drained.
+                    readers.remove(&session);
                 }
             }
-            next = found.number.next();
         }
-        if let Some(portion) = portion {
-            next = portion.next.max(next);
+        self.scratch.routed = routed;
+        for (session, offset) in readers {
+            if let Some(kept) = &mut self.sessions[session].kept {
+                kept.reading[index] = Reading::apart(offset.max(end));
+            }
+            self.read_shard_on(session, shard);
         }
-        if let Some(kept) = &mut self.sessions[session].kept {
-            kept.reading[shard] = Reading::apart(next);
-        }
-        self.read_shard_on(session, read.shard);
     }
 }

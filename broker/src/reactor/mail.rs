@@ -41,12 +41,7 @@ impl Reactor {
             } => self.on_logged(waiters, is_written),
             Mail::LogEnds => self.on_log_ends(),
             Mail::Found(round) => self.on_found(&round),
-            Mail::FoundFor {
-                session,
-                number,
-                read,
-                portion,
-            } => self.on_found_for(session, number, &read, portion.as_ref()),
+            Mail::CatchUp { shard, response } => self.on_catch_up(shard, response.as_ref()),
             Mail::Dealt {
                 group,
                 shard,

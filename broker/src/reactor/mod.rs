@@ -287,6 +287,7 @@ impl Reactor {
         self.shared.write_log();
         self.hand_over();
         self.send_gathered();
+        self.start_catch_up_reads();
         self.let_depart();
         self.tally.add_to(&self.shared.metrics);
         Ok(())

@@ -36,7 +36,7 @@ use crate::config::SharedStrategy;
 use crate::message_log::ClientMark;
 use crate::places::Places;
 use crate::seat::{ReactorNumber, Seat};
-use crate::session_table::SessionTable;
+use crate::session_table::{SessionKey, SessionTable};
 
 /// How many topics a reactor remembers with the patterns that they matched.
 const REMEMBERED_TOPICS: usize = 4096;
@@ -323,29 +323,41 @@ impl Router {
         });
     }
 
-    /// The same for one session.
-    pub(crate) fn read_for(
+    /// Like [`Self::read`], restricted to the sessions that are keys of `readers`.
+    pub(crate) fn read_among<V>(
         &self,
         message: &Passing<'_>,
         origin: LogOrigin,
-        (seat, client): (Seat, &ClientId),
+        (here, readers): (ReactorNumber, &BTreeMap<SessionKey, V>),
         cache: &mut RouterCache,
-    ) -> Option<Target> {
+        sessions: &mut SessionTable,
+        routed: &mut Routed,
+    ) {
+        let seat = |session| Seat {
+            reactor: here,
+            session,
+        };
         let matching = cache.matches(&self.index, message.topic);
-        if !self.is_meant(matching, seat, origin, client) {
-            return None;
-        }
-        let subscribers = matching
-            .iter()
-            .filter_map(|key| self.patterns[key.0].subscribers().get(seat));
-        let mut target = None::<Target>;
-        for subscriber in subscribers {
-            match &mut target {
-                Some(target) => target.merge(subscriber),
-                None => target = Some(Target::of(subscriber, None)),
+        let mark = (matching.len() > 1).then(|| sessions.next_mark());
+        let mut add = |one| routed.add(std::slice::from_ref(one), message, mark, sessions);
+        for key in matching {
+            let all = self.patterns[key.0].subscribers();
+            let Some((_, local)) = all.by_reactor().find(|(reactor, _)| *reactor == here) else {
+                continue;
+            };
+            // Either set can have thousands of members, so iterate over the smaller one.
+            if local.len() <= readers.len() {
+                let is_reader = |it: &&Subscriber| readers.contains_key(&it.seat.session);
+                local.iter().filter(is_reader).for_each(&mut add);
+            } else {
+                let subscribers = readers.keys().filter_map(|session| all.get(seat(*session)));
+                subscribers.for_each(&mut add);
             }
         }
-        target
+        routed.targets.retain(|target| {
+            let client = sessions[target.session].session.client_id();
+            self.is_meant(matching, seat(target.session), origin, client)
+        });
     }
 
     fn is_meant(

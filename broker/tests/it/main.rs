@@ -5,6 +5,7 @@
 mod authentication;
 mod broken_invariant;
 mod carriers;
+mod catch_up;
 mod conformance;
 mod kept_sessions;
 mod neighbours;

@@ -222,21 +222,36 @@ impl<R: Runtime> Shard<R> {
         wanted: &mut Wanted,
         until: Instant,
     ) -> Result<Portion, StoreError> {
-        let mut next = from;
+        self.collect(from, known, wanted, 1, until).await
+    }
+
+    /// Like [`Self::search`], but continues until it has found `min_bytes` of messages.
+    pub(crate) async fn collect(
+        &self,
+        from: MessageNumber,
+        known: Revision,
+        wanted: &mut Wanted,
+        min_bytes: usize,
+        until: Instant,
+    ) -> Result<Portion, StoreError> {
+        let (mut picked, mut next) = (PortionWriter::default(), from);
         loop {
             let range = self.next_wanted(next, known, wanted);
             next = range.start;
-            let stretch = self.read_within(range, SEARCHED_BYTES)?;
-            let picked = stretch.map(|it| it.pick(known, PICKED_BYTES, |topic| wanted.has(topic)));
-            match picked.transpose()? {
-                Some(portion) if !portion.is_empty() => return Ok(portion),
-                Some(portion) if portion.next > next => next = portion.next,
-                _ => return Ok(Portion::nothing(next)),
+            let Some(stretch) = self.read_within(range, SEARCHED_BYTES)? else {
+                return Ok(picked.finish(next));
+            };
+            let end = stretch.visit(known, |found| {
+                let has_room = picked.len() < PICKED_BYTES;
+                if has_room && wanted.has_message(&found) {
+                    picked.add(&found);
+                }
+                has_room
+            })?;
+            if end <= next || picked.len() >= min_bytes || Instant::now() >= until {
+                return Ok(picked.finish(next.max(end)));
             }
-            if Instant::now() >= until {
-                return Ok(Portion::nothing(next));
-            }
-            // Others have their turn.
+            next = end;
             tokio::task::yield_now().await;
         }
     }

@@ -127,7 +127,7 @@ async fn pass_over<R: Runtime>(
         filters,
     } in behind
     {
-        let mut wanted = Wanted::since(&filters);
+        let mut wanted = Wanted::new(filters.iter().map(|(filter, _)| filter));
         let found = shard.search(next, *known, &mut wanted, until).await?;
         let first = found.messages().next().map(|message| message.number);
         let wanted_from = first.unwrap_or(found.next).min(end);

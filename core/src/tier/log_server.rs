@@ -32,6 +32,11 @@ pub(crate) const HOLD: Duration = Duration::from_millis(500);
 pub(crate) const SEARCH: Duration = Duration::from_millis(50);
 /// What one answer is made of.
 const READ_BYTES: usize = 1 << 20;
+/// A catch-up read returns once it has found this many bytes of messages.
+const CATCH_UP_BYTES: usize = 1 << 18;
+/// A catch-up read admits no further session once it has this many filters or bytes of filters.
+const MAX_CATCH_UP_FILTERS: usize = 16_384;
+const MAX_CATCH_UP_FILTER_BYTES: usize = 1 << 20;
 /// Topics come again and again.
 const CACHED_TOPICS: usize = 64;
 
@@ -123,7 +128,7 @@ impl<R: Runtime> LogServer<R> {
     }
 }
 
-/// What clients of that node want of the shard, or one of them.
+/// Serves a tail read or a catch-up read for `node`.
 async fn read_for<R: Runtime>(
     shard: &Shard<R>,
     core: &Core<R>,
@@ -142,8 +147,8 @@ async fn read_for<R: Runtime>(
     if !is_known {
         return Ok(Portion::nothing(read.from));
     }
-    if let Some(client) = &read.client {
-        return read_for_one(shard, core, (node, client), read.from, until).await;
+    if !read.sessions.is_empty() {
+        return catch_up(shard, core, node, &read.sessions, until).await;
     }
     let mut cache = MatchCache::new(CACHED_TOPICS);
     // What this node's own clients want, its view does not say: they look for themselves.
@@ -169,27 +174,49 @@ async fn read_for<R: Runtime>(
     follow(shard, core, read.from, until, &mut pick).await
 }
 
-/// Returns at once if there is anything to pass over, and waits for news of any kind if not.
-async fn read_for_one<R: Runtime>(
+/// Scans the shard once for several sessions. If the scan cannot advance, waits for a new entry
+/// before returning, so that the caller does not spin.
+async fn catch_up<R: Runtime>(
     shard: &Shard<R>,
     core: &Core<R>,
-    (node, client): (NodeId, &ClientId),
-    from: MessageNumber,
+    node: NodeId,
+    sessions: &[(ClientId, MessageNumber)],
     until: Instant,
 ) -> Result<Portion, FeedRefusal> {
+    if sessions.len() > LogRead::MAX_SESSIONS || !sessions.is_sorted_by_key(|(_, offset)| offset) {
+        return Err(malformed(
+            "catch-up read has too many sessions or unsorted offsets",
+        ));
+    }
     let (mut written, mut known) = (shard.replica.watch_applied(), core.watch_applied());
     written.borrow_and_update();
     known.borrow_and_update();
-    // What it wants, as of that entry: messages that somebody wanted later may be new to it.
-    let wanted = core.read_stale(|state| (state.revision(), state.logged_filters(node, client)));
-    let (revision, filters) = wanted.value;
-    let filters = filters.ok_or_else(|| FeedRefusal::NotAllowed {
-        detail: String::from("the client is served by another node"),
+    let (mut from, mut filters, mut skipped) = (None, Vec::new(), Vec::new());
+    // The filters are valid as of this revision, so the scan stops at messages routed later.
+    let revision = core.read_stale(|state| {
+        let mut bytes = 0;
+        for (index, (client, offset)) in (0..).zip(sessions) {
+            let has_room =
+                filters.len() < MAX_CATCH_UP_FILTERS && bytes < MAX_CATCH_UP_FILTER_BYTES;
+            if has_room && let Some(own) = state.logged_filters(node, client) {
+                from.get_or_insert(*offset);
+                bytes += own.iter().map(|it| it.pattern().len()).sum::<usize>();
+                filters.extend(own.into_iter().map(|filter| (filter, *offset)));
+            } else {
+                skipped.push(index);
+            }
+        }
+        state.revision()
+    });
+    let from = from.ok_or_else(|| FeedRefusal::NotAllowed {
+        detail: String::from("the node owns none of the requested sessions"),
     })?;
-    let mut wanted = Wanted::new(&filters);
-    let search = shard.search(from, revision, &mut wanted, Instant::now() + SEARCH);
-    let portion = search.await.map_err(unreadable)?;
-    if !portion.is_empty() || portion.next > from {
+    let mut wanted = Wanted::from_offsets(&filters);
+    let deadline = Instant::now() + SEARCH;
+    let scan = shard.collect(from, revision.value, &mut wanted, CATCH_UP_BYTES, deadline);
+    let mut portion = scan.await.map_err(unreadable)?;
+    portion.skipped = skipped;
+    if portion.next > from {
         return Ok(portion);
     }
     tokio::select! {
@@ -197,7 +224,7 @@ async fn read_for_one<R: Runtime>(
         Ok(()) = written.changed() => {}
         Ok(()) = known.changed() => {}
     }
-    Ok(Portion::nothing(from))
+    Ok(portion)
 }
 
 type Pick<'a> = &'a mut (dyn FnMut(&Stretch) -> Result<Portion, StoreError> + Send);

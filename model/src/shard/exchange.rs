@@ -29,9 +29,9 @@ pub struct LogRead {
     pub from: MessageNumber,
     /// What the cluster had decided by then counts.
     pub known: Revision,
-    /// For whom, and answered at once. None stands for all clients that read along, and is held
-    /// back until there is something, or for a while.
-    pub client: Option<ClientId>,
+    /// For a catch-up read: the sessions to read for, each with its offset, in ascending order of
+    /// offset. If empty, this is a tail read: a long poll on behalf of all sessions of the node.
+    pub sessions: Vec<(ClientId, MessageNumber)>,
     /// Nothing is held back.
     pub is_urgent: bool,
 }
@@ -39,6 +39,8 @@ pub struct LogRead {
 impl LogRead {
     /// Where the shard ends, whatever is in it.
     pub const END: MessageNumber = MessageNumber::LAST;
+    /// The maximum number of sessions in a catch-up read.
+    pub const MAX_SESSIONS: usize = 2_048;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -57,6 +59,9 @@ pub enum LogAnswer {
 pub struct Portion {
     /// Where to go on.
     pub next: MessageNumber,
+    /// Ascending indexes into [`LogRead::sessions`] of the sessions that this response does not
+    /// cover. Their offsets must not advance.
+    pub skipped: Vec<u32>,
     /// Of each message, its number, how far the view of its publisher's node was, and its time.
     marks: Vec<(MessageNumber, Revision, Timestamp)>,
     /// As a [`MessageWriter`] has put them together.
@@ -127,6 +132,7 @@ impl PortionWriter {
     pub fn finish(self, next: MessageNumber) -> Portion {
         Portion {
             next,
+            skipped: Vec::new(),
             marks: self.marks,
             messages: self.messages.into_bytes(),
         }

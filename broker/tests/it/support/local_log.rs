@@ -21,6 +21,7 @@ pub(crate) struct LocalLog(Mutex<State>);
 struct State {
     shard: ShardState,
     sequence: u64,
+    is_stalled: bool,
     /// How many messages of QoS 2 were released.
     released: usize,
     messages: Vec<Kept>,
@@ -40,6 +41,15 @@ struct Kept {
 impl LocalLog {
     pub(crate) fn end(&self) -> MessageNumber {
         self.0.lock().unwrap().shard.next_message()
+    }
+
+    /// Leaves all reads unanswered until the next write.
+    pub(crate) fn stall_until_next_write(&self) {
+        self.0.lock().unwrap().is_stalled = true;
+    }
+
+    pub(crate) fn pending_reads(&self) -> usize {
+        self.0.lock().unwrap().waiting.len()
     }
 
     pub(crate) fn released(&self) -> usize {
@@ -79,7 +89,7 @@ impl LocalLog {
     pub(crate) fn read(&self, read: LogRead, done: ReadDone) {
         let mut state = self.0.lock().unwrap();
         let portion = state.portion(&read);
-        if portion.is_empty() && read.from != LogRead::END {
+        if (state.is_stalled || portion.is_empty()) && read.from != LogRead::END {
             return state.waiting.push((read, done));
         }
         drop(state);
@@ -102,6 +112,7 @@ impl Kept {
 impl State {
     fn write(&mut self, commands: Vec<Command>) -> (Decided, Vec<(Portion, ReadDone)>) {
         self.sequence += 1;
+        self.is_stalled = false;
         let batch = Batch {
             time: Timestamp::new(1_000),
             requests: vec![Request {

@@ -38,7 +38,7 @@ pub(crate) struct LocalPlane {
     proposals: AtomicUsize,
     /// For what others were waited for, and how.
     waits: Mutex<Vec<(Revision, Patience)>>,
-    log: Arc<LocalLog>,
+    pub(crate) log: Arc<LocalLog>,
 }
 
 impl LocalPlane {

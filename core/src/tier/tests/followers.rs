@@ -315,18 +315,18 @@ async fn a_replicant_has_its_part_of_the_message_log() {
         let is_refused = matches!(refused, LogAnswer::Refused(FeedRefusal::NotAllowed { .. }));
         assert!(is_refused, "{refused:?}");
     }
-    let read = async |from, client| {
+    let read = async |from, client: Option<_>| {
         ask(LogRequest::Read(LogRead {
             shard: 0,
             from,
             known: Revision::new(1),
-            client,
+            sessions: client.map(|client| (client, from)).into_iter().collect(),
             is_urgent: false,
         }))
         .await
     };
     // For all of its clients together, and for one of them.
-    for client in [None, Some(client)] {
+    for client in [None, Some(client.clone())] {
         let LogAnswer::Portion(portion) = read(MessageNumber::new(0), client).await else {
             panic!("nothing was read");
         };
@@ -335,6 +335,22 @@ async fn a_replicant_has_its_part_of_the_message_log() {
         assert_eq!(portion.next, MessageNumber::new(3));
     }
     let of_another = ClientId::new("other").unwrap();
+    // A session that the node does not own is skipped without failing the rest of the batch.
+    let batch = ask(LogRequest::Read(LogRead {
+        shard: 0,
+        from: MessageNumber::new(0),
+        known: Revision::new(1),
+        sessions: vec![
+            (of_another.clone(), MessageNumber::new(0)),
+            (client, MessageNumber::new(1)),
+        ],
+        is_urgent: false,
+    }));
+    let LogAnswer::Portion(batch) = batch.await else {
+        panic!("the batch was refused");
+    };
+    assert_eq!(batch.skipped, [0]);
+    assert!(batch.messages().map(|it| it.topic).eq(["wanted/2"]));
     assert!(matches!(
         read(MessageNumber::new(0), Some(of_another)).await,
         LogAnswer::Refused(FeedRefusal::NotAllowed { .. })

@@ -1,0 +1,207 @@
+//! Batches the reads of sessions that lag behind the tail of a shard.
+//!
+//! A reactor has at most one catch-up read in flight per shard, however many sessions lag. A read
+//! starts at one session's offset and includes the sessions ahead of it, so that they share one
+//! scan of the log. Reads alternate between two starting points:
+//!
+//! - the lowest offset, which merges sessions into ever larger batches;
+//! - the session that has waited longest, so that a deep backlog cannot starve the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_model::client_id::ClientId;
+use quorate_model::ids::{MessageNumber, Revision};
+use quorate_model::shard::{LogRead, Portion};
+
+/// A read admits no further session once its client IDs add up to this size.
+const MAX_CLIENT_ID_BYTES: usize = 256 * 1024;
+
+/// A session's position in the shard.
+#[derive(Debug)]
+pub(crate) struct Cursor {
+    pub(crate) client: ClientId,
+    /// The first message that the session has not seen.
+    pub(crate) offset: MessageNumber,
+    /// The revision at which this node claimed the session. The core must have applied it.
+    pub(crate) claimed_at: Revision,
+}
+
+/// Numbers the entries in order of arrival.
+type EntryId = u64;
+
+/// The lagging sessions of one reactor in one shard: at most one entry per session key `K`.
+#[derive(Debug)]
+pub(crate) struct CatchUpQueue<K> {
+    entries: BTreeMap<EntryId, (K, Cursor)>,
+    by_session: BTreeMap<K, EntryId>,
+    by_offset: BTreeSet<(MessageNumber, EntryId)>,
+    next_id: EntryId,
+    /// The entries of the read in flight, in request order. Empty if there is none.
+    in_flight: Vec<EntryId>,
+    start_at_oldest: bool,
+}
+
+impl<K: Copy + Ord> CatchUpQueue<K> {
+    pub(crate) const fn new() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            by_session: BTreeMap::new(),
+            by_offset: BTreeSet::new(),
+            next_id: 0,
+            in_flight: Vec::new(),
+            start_at_oldest: false,
+        }
+    }
+
+    /// Queues a session, replacing its previous entry. The read in flight no longer applies to it.
+    pub(crate) fn push(&mut self, session: K, cursor: Cursor) {
+        self.remove(session);
+        let id = self.next_id;
+        self.next_id += 1;
+        self.by_session.insert(session, id);
+        self.by_offset.insert((cursor.offset, id));
+        self.entries.insert(id, (session, cursor));
+    }
+
+    pub(crate) fn remove(&mut self, session: K) {
+        if let Some(id) = self.by_session.remove(&session)
+            && let Some((_, cursor)) = self.entries.remove(&id)
+        {
+            self.by_offset.remove(&(cursor.offset, id));
+        }
+    }
+
+    /// Returns the next read, unless one is in flight or the queue is empty.
+    pub(crate) fn start_read(&mut self, shard: u8) -> Option<LogRead> {
+        if !self.in_flight.is_empty() {
+            return None;
+        }
+        let start = if self.start_at_oldest {
+            let (id, (_, cursor)) = self.entries.first_key_value()?;
+            (cursor.offset, *id)
+        } else {
+            *self.by_offset.first()?
+        };
+        self.start_at_oldest = !self.start_at_oldest;
+        let mut read = LogRead {
+            shard,
+            from: start.0,
+            known: Revision::default(),
+            sessions: Vec::new(),
+            is_urgent: false,
+        };
+        let mut bytes = 0;
+        for (offset, id) in self.by_offset.range(start..).take(LogRead::MAX_SESSIONS) {
+            let (_, cursor) = &self.entries[id];
+            self.in_flight.push(*id);
+            read.known = read.known.max(cursor.claimed_at);
+            read.sessions.push((cursor.client.clone(), *offset));
+            bytes += cursor.client.as_str().len();
+            if bytes >= MAX_CLIENT_ID_BYTES {
+                break;
+            }
+        }
+        Some(read)
+    }
+
+    /// Completes the read in flight; `response` is `None` if it failed. Removes and returns the
+    /// sessions that the response advances, with their offsets. The others keep their place.
+    pub(crate) fn finish_read(&mut self, response: Option<&Portion>) -> BTreeMap<K, MessageNumber> {
+        let mut advanced = BTreeMap::new();
+        for (index, id) in (0..).zip(std::mem::take(&mut self.in_flight)) {
+            if let Some(response) = response
+                && let Some(&(session, Cursor { offset, .. })) = self.entries.get(&id)
+                && offset < response.next
+                && response.skipped.binary_search(&index).is_err()
+            {
+                advanced.insert(session, offset);
+                self.remove(session);
+            }
+        }
+        advanced
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cursor(offset: u64) -> Cursor {
+        Cursor {
+            client: ClientId::new("client").unwrap(),
+            offset: MessageNumber::new(offset),
+            claimed_at: Revision::new(offset),
+        }
+    }
+
+    fn queue(offsets: impl IntoIterator<Item = u64>) -> CatchUpQueue<usize> {
+        let mut queue = CatchUpQueue::new();
+        for (session, offset) in offsets.into_iter().enumerate() {
+            queue.push(session, cursor(offset));
+        }
+        queue
+    }
+
+    fn finish(queue: &mut CatchUpQueue<usize>, next: u64, skipped: &[u32]) -> Vec<usize> {
+        let mut response = Portion::nothing(MessageNumber::new(next));
+        response.skipped = skipped.to_vec();
+        queue.finish_read(Some(&response)).into_keys().collect()
+    }
+
+    #[test]
+    fn thousands_of_sessions_share_a_few_sequential_reads() {
+        let mut queue = queue((0..8_000).rev());
+        let (mut reads, mut advanced) = (0, 0);
+        while queue.start_read(0).is_some() {
+            assert_eq!(queue.start_read(0), None);
+            reads += 1;
+            advanced += finish(&mut queue, 10_000, &[]).len();
+        }
+        assert_eq!(advanced, 8_000);
+        assert!(reads <= 8, "{reads} reads");
+    }
+
+    #[test]
+    fn deep_backlog_does_not_starve_other_sessions() {
+        let mut queue = queue([0, 1_000_000]);
+        assert_eq!(queue.start_read(0).unwrap().from.get(), 0);
+        assert_eq!(finish(&mut queue, 100, &[]), [0]);
+        queue.push(0, cursor(100));
+        assert_eq!(queue.start_read(0).unwrap().from.get(), 1_000_000);
+    }
+
+    #[test]
+    fn response_does_not_advance_skipped_requeued_or_removed_sessions() {
+        let mut queue = queue([1, 2, 3, 4]);
+        assert_eq!(queue.start_read(0).unwrap().known, Revision::new(4));
+        queue.push(1, cursor(2));
+        queue.remove(2);
+        assert_eq!(finish(&mut queue, 100, &[0]), [3]);
+        queue.start_read(0).unwrap();
+        assert_eq!(finish(&mut queue, 100, &[]), [0, 1]);
+    }
+
+    #[test]
+    fn failed_read_is_repeated() {
+        let mut queue = queue([1, 2]);
+        let read = queue.start_read(0);
+        assert!(queue.finish_read(None).is_empty());
+        assert_eq!(queue.start_read(0), read);
+    }
+
+    #[test]
+    fn long_client_ids_are_spread_over_several_reads() {
+        let mut queue = CatchUpQueue::new();
+        for session in 0..100 {
+            let client = ClientId::new("x".repeat(60_000)).unwrap();
+            queue.push(
+                session,
+                Cursor {
+                    client,
+                    ..cursor(0)
+                },
+            );
+        }
+        assert_eq!(queue.start_read(0).unwrap().sessions.len(), 5);
+    }
+}

@@ -1,0 +1,51 @@
+//! Persistent sessions that resume far behind the tail of the message log.
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Connect;
+use quorate_mqtt::version::Version;
+
+use crate::support::{Client, TestBroker, message};
+
+const SESSIONS: usize = 30;
+/// Enough to put every session beyond the range that tail reads cover.
+const MESSAGES_PER_SESSION: u8 = 40;
+
+fn resume(broker: &TestBroker, id: &str) -> Client {
+    let mut connect = Connect::new(Version::V5, id);
+    connect.clean_start = false;
+    connect.session_expiry_s = Some(600);
+    broker.connect(&connect)
+}
+
+#[test]
+fn lagging_sessions_share_reads_and_receive_their_backlog_in_order() {
+    let broker = TestBroker::start();
+    broker.plane.keep_messages();
+    let ids: Vec<String> = (0..SESSIONS).map(|n| format!("device{n}")).collect();
+    for id in &ids {
+        let mut device = resume(&broker, id);
+        device.subscribe_to(id, QoS::AtLeastOnce);
+        device.subscribe_to("all", QoS::AtLeastOnce);
+        device.leave();
+        broker.plane.session_when_left(id);
+    }
+    let mut publisher = broker.client(Version::V5, "publisher");
+    for sequence in 0..MESSAGES_PER_SESSION {
+        for id in &ids {
+            publisher.publish(&message(id, QoS::AtLeastOnce, &[sequence]));
+        }
+    }
+
+    broker.plane.log.stall_until_next_write();
+    let mut devices: Vec<Client> = ids.iter().map(|id| resume(&broker, id)).collect();
+    let reads = broker.plane.log.pending_reads();
+    assert!(reads < SESSIONS / 2, "{reads} reads are in flight");
+
+    publisher.publish(&message("all", QoS::AtLeastOnce, b"last"));
+    for (id, device) in ids.iter().zip(&mut devices) {
+        for sequence in 0..MESSAGES_PER_SESSION {
+            device.take_message(id, &[sequence]);
+        }
+        device.take_message("all", b"last");
+    }
+}
