@@ -1,9 +1,5 @@
 //! Enhanced authentication over real sockets: SCRAM-SHA-256 of MQTT 5.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::time::Duration;
 
 use quorate_broker::{AuthenticationConfig, ControlPlane};
@@ -12,9 +8,10 @@ use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{Auth, Connect, Diagnostics, Disconnect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-use support::scram_client::{METHOD, ScramClient};
-use support::users::UserFile;
-use support::{Client, TestBroker, message};
+
+use crate::support::scram_client::{METHOD, ScramClient};
+use crate::support::users::UserFile;
+use crate::support::{Client, TestBroker, message};
 
 const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
 const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";

@@ -1,9 +1,5 @@
 //! A reactor that finds what must not be.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +10,8 @@ use quorate_model::ids::Revision;
 use quorate_model::view::ClusterView;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
-use support::{Client, TestBroker};
+
+use crate::support::{Client, TestBroker};
 
 const NOTHING: Decided = Decided {
     revision: Revision::new(1),

@@ -1,9 +1,5 @@
 //! Sessions that the cluster keeps: what it is told of them.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use quorate_model::ids::NodeId;
 use quorate_model::retained::QoS;
 use quorate_model::shard::FullDisk;
@@ -11,7 +7,8 @@ use quorate_mqtt::packet::{Acknowledgement, Connect, Packet};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-use support::{Client, TestBroker, message};
+
+use crate::support::{Client, TestBroker, message};
 
 fn lasting(client: &str) -> Connect<'_> {
     let mut connect = Connect::new(Version::V5, client);

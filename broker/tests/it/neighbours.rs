@@ -1,11 +1,8 @@
 //! A broker among others: what one sends that is against the rules ends its flow, is counted, and
 //! harms nobody else.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "../../transport/tests/support/mod.rs"]
+#[path = "../../../transport/tests/it/support/mod.rs"]
 mod network;
-mod support;
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -29,8 +26,9 @@ use quorate_mqtt::version::Version;
 use quorate_transport::{
     Authority, Caller, Courier, FlowReceiver, FlowSender, KnownPeer, Serve, Service, hand_over,
 };
-use support::{Client, LocalPlane, TestBroker, id, message};
 use tokio::time::Instant;
+
+use crate::support::{Client, LocalPlane, TestBroker, id, message};
 
 struct Host(Neighbours);
 

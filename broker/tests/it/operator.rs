@@ -1,10 +1,6 @@
 //! What an operator sets beyond the limits of a session: how much is retained, who is
 //! banned, where clients are sent.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::sync::atomic::Ordering;
 
 use quorate_broker::ControlPlane;
@@ -16,8 +12,9 @@ use quorate_model::retained::{QoS, RetainedBound};
 use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-use support::users::UserFile;
-use support::{Client, TestBroker, VERSIONS, message};
+
+use crate::support::users::UserFile;
+use crate::support::{self, Client, TestBroker, VERSIONS, message};
 
 fn kept<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publish<'a> {
     Publish {

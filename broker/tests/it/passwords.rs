@@ -1,9 +1,5 @@
 //! User names and passwords over real sockets, and whose a session is.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +11,9 @@ use quorate_mqtt::packet::{
 };
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-use support::users::{ITERATIONS, UserFile};
-use support::{TestBroker, VERSIONS, message};
+
+use crate::support::users::{ITERATIONS, UserFile};
+use crate::support::{self, TestBroker, VERSIONS, message};
 
 const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
 /// A password takes the better part of a second.

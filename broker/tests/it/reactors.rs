@@ -1,9 +1,5 @@
 //! Clients of several reactors, as if there were one.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::collections::BTreeSet;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::Arc;
@@ -16,7 +12,8 @@ use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-use support::{Client, Received, TestBroker, id, message};
+
+use crate::support::{Client, Received, TestBroker, id, message};
 
 /// Enough clients that each reactor has some.
 const CLIENTS: usize = 24;

@@ -1,14 +1,11 @@
 //! What a client has yet to get when it subscribes or comes back, and how much of it the
 //! broker does at once.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::version::Version;
-use support::{Client, TestBroker, message};
+
+use crate::support::{Client, TestBroker, message};
 
 fn retain(publisher: &mut Client, topic: &str) {
     let retained = Publish {

@@ -1,15 +1,12 @@
 //! Retained messages, while they and the routes of their subscribers are decided.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::thread;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::version::Version;
-use support::{Client, TestBroker, message};
+
+use crate::support::{Client, TestBroker, message};
 
 fn retained<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
     Publish {

@@ -1,9 +1,5 @@
 //! The way of a message through a real socket, once for each kind.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,7 +9,8 @@ use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-use support::{PATIENCE, TestBroker, VERSIONS, message};
+
+use crate::support::{PATIENCE, TestBroker, VERSIONS, message};
 
 const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 

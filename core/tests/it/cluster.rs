@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 
 use quorate_core::MemoryNetwork;
+use quorate_faults::files::wait_until_unlocked;
 use quorate_model::command::Command;
 use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
 use quorate_model::reply::Reply;
@@ -17,7 +18,9 @@ use quorate_raft_store::{Engine, MemoryEngine, SledEngine};
 use crate::support::*;
 
 fn sled(dir: &Path, id: u64) -> Arc<dyn Engine> {
-    Arc::new(SledEngine::open(&dir.join(id.to_string())).unwrap())
+    let path = dir.join(id.to_string());
+    wait_until_unlocked(&path.join("db"));
+    Arc::new(SledEngine::open(&path).unwrap())
 }
 
 async fn start_three(network: &MemoryNetwork) -> Vec<TestCore> {

@@ -1,21 +1,15 @@
 //! The strategy `k8s` against a stand-in for the API server.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "servers/api_server.rs"]
-mod api_server;
-#[path = "servers/authority.rs"]
-mod authority;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use api_server::{ApiServer, slice};
 use hyper::StatusCode;
 use quorate_discovery::{AddressType, Fault, Files, K8s, K8sConfig, Server, Strategy};
 use serde_json::json;
+
+use crate::servers::api_server::{ApiServer, slice};
 
 fn strategy_with(server: &ApiServer, change: impl FnOnce(&mut K8sConfig)) -> K8s {
     let mut config = K8sConfig {

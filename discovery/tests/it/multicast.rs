@@ -1,18 +1,14 @@
 //! The strategy `mcast` on loopback. On a network with several hosts it is in
-//! `node/tests/together`.
-
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "servers/ports.rs"]
-mod ports;
+//! `node/tests/it/together`.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ports::free_port;
 use quorate_discovery::{Mcast, McastConfig, Own, Strategy};
 use quorate_model::node_name::NodeName;
+
+use crate::servers::ports::free_port;
 
 fn config(ports: &[u16]) -> McastConfig {
     McastConfig {

@@ -1,25 +1,16 @@
-//! Strategies against servers that are installed on this machine; `.ci/run discovery` does that.
-
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "servers/authority.rs"]
-mod authority;
-#[path = "servers/etcd_cluster.rs"]
-mod etcd_cluster;
-#[path = "servers/name_server.rs"]
-mod name_server;
-#[path = "servers/ports.rs"]
-mod ports;
+//! Strategies against servers that are installed on this machine; `.ci/full` does that.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use etcd_cluster::{EtcdCluster, TlsFiles};
-use name_server::NameServer;
 use quorate_discovery::{
     Dns, DnsConfig, Etcd, EtcdConfig, Files, Own, RecordType, Server, Strategy,
 };
 use quorate_model::node_name::NodeName;
+
+use crate::servers::authority;
+use crate::servers::etcd_cluster::{EtcdCluster, TlsFiles};
+use crate::servers::name_server::NameServer;
 
 const TTL: Duration = Duration::from_secs(5);
 

@@ -3,7 +3,6 @@
 //!
 //! A new version of a format gets new files; these stay. To write a file that
 //! does not exist yet, run with `QUORATE_WRITE_GOLDEN=1`.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 // The crate is pure; this test of it reads files.
 #![allow(clippy::disallowed_methods)]
 

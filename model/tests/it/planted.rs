@@ -1,4 +1,4 @@
-//! A release has no planted bugs, whoever asks for one. `.ci/run` runs this without debug
+//! A release has no planted bugs, whoever asks for one. `.ci/full` runs this without debug
 //! assertions too.
 
 use quorate_model::mutant::{Mutant, Planted};

@@ -1,16 +1,14 @@
 //! Damaged and lost records give typed errors: never a panic, never a wrong
 //! entry, never less than what was acknowledged.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
 
 use std::sync::{Arc, OnceLock};
 
-use common::{ChainMachine, Opened, entry, log_id, open_engine, payload};
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::{RaftLogReader as _, RaftSnapshotBuilder as _, Vote};
 use proptest::prelude::*;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError, Tree, Write};
+
+use crate::common::{self, ChainMachine, Opened, entry, log_id, open_engine, payload};
 
 /// Tree, key, value.
 type Record = (Tree, Vec<u8>, Vec<u8>);

@@ -1,22 +1,17 @@
 //! A disk that fails, is full, or is slow: the process stops with a message
 //! that names file, operation and cause, and nothing acknowledged is lost.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
-
-mod common;
+#![allow(clippy::print_stdout)]
 
 use std::path::Path;
 use std::time::Duration;
 
-use common::DATABASES;
-use common::process::{Acknowledged, Writer};
-use common::shim::Shim;
-use common::verify::verify;
 use quorate_faults::SmallDisk;
 
-#[test]
-fn writes_as_a_child() {
-    common::child::run_if_child();
-}
+use crate::common;
+use crate::common::DATABASES;
+use crate::common::process::{Acknowledged, Writer};
+use crate::common::shim::Shim;
+use crate::common::verify::verify;
 
 /// Strikes a writing child with `fault` and returns how it ended.
 fn strike(shim: &Shim, database: &str, fault: &str, milliseconds: u64) -> Acknowledged {
@@ -44,7 +39,7 @@ fn assert_names_all(acknowledged: &Acknowledged, operations: &[&str], below: &Pa
 }
 
 #[test]
-#[ignore = "needs root: run by .ci/run"]
+#[ignore = "needs root: run by .ci/full"]
 fn an_io_error_stops_the_process_and_loses_nothing() {
     let operations = ["write", "fdatasync", "fsync"];
     let cases = DATABASES.map(|database| ["eio", "eio-sync"].map(|fault| (database, fault)));
@@ -63,7 +58,7 @@ fn an_io_error_stops_the_process_and_loses_nothing() {
 }
 
 #[test]
-#[ignore = "needs root: run by .ci/run"]
+#[ignore = "needs root: run by .ci/full"]
 fn a_disk_that_fails_from_the_start_is_named() {
     for database in DATABASES {
         let shim = Shim::new();
@@ -76,7 +71,7 @@ fn a_disk_that_fails_from_the_start_is_named() {
 }
 
 #[test]
-#[ignore = "needs root: run by .ci/run"]
+#[ignore = "needs root: run by .ci/full"]
 fn a_full_disk_stops_the_process_and_loses_nothing() {
     for database in DATABASES {
         let disk = SmallDisk::new(96).unwrap();
@@ -95,7 +90,7 @@ fn a_full_disk_stops_the_process_and_loses_nothing() {
 }
 
 #[test]
-#[ignore = "needs root: run by .ci/run"]
+#[ignore = "needs root: run by .ci/full"]
 fn a_slow_sync_only_takes_longer() {
     for database in DATABASES {
         let shim = Shim::new();

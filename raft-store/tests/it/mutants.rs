@@ -1,16 +1,16 @@
 //! The planted bugs do what they say, so that the simulator can find them.
 #![cfg(debug_assertions)]
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
 
 use std::sync::{Arc, RwLock};
 
-use common::{ChainMachine, Opened, TestTypes, entry, log_id, open_configured, open_engine};
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{RaftSnapshotBuilder as _, Vote};
 use quorate_model::mutant::{Mutant, Planted};
 use quorate_raft_store::{Engine, MemoryEngine, Offload, StoreConfig, Tree, open};
+
+use crate::common::{
+    self, ChainMachine, Opened, TestTypes, entry, log_id, open_configured, open_engine,
+};
 
 fn config(planted: Planted) -> StoreConfig {
     StoreConfig {

@@ -2,30 +2,24 @@
 //!
 //! ext4 on a loop device is shut down without flushing even its journal, so
 //! what was never synced is gone, as with a pulled plug.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
-
-mod common;
+#![allow(clippy::print_stdout)]
 
 use std::path::Path;
 use std::time::Duration;
 
-use common::child::{LARGE_VALUES, large_value, log_key};
-use common::process::{Acknowledged, Writer};
-use common::shim::Shim;
-use common::verify::verify;
-use common::{DATABASES, Random};
 use quorate_faults::LoopDisk;
 use quorate_raft_store::{Engine as _, SledEngine, Tree};
+
+use crate::common::child::{LARGE_VALUES, large_value, log_key};
+use crate::common::process::{Acknowledged, Writer};
+use crate::common::shim::Shim;
+use crate::common::verify::verify;
+use crate::common::{self, DATABASES, Random};
 
 const ROUNDS: u64 = 20;
 
 #[test]
-fn writes_as_a_child() {
-    common::child::run_if_child();
-}
-
-#[test]
-#[ignore = "needs root: run by .ci/run"]
+#[ignore = "needs root: run by .ci/full"]
 fn power_loss_on_fresh_databases_loses_nothing() {
     let mut disk = LoopDisk::new().unwrap();
     let mut random = Random(29);
@@ -48,7 +42,7 @@ fn power_loss_on_fresh_databases_loses_nothing() {
 }
 
 #[test]
-#[ignore = "needs root: run by .ci/run"]
+#[ignore = "needs root: run by .ci/full"]
 fn power_loss_on_an_old_database_loses_nothing() {
     let mut disk = LoopDisk::new().unwrap();
     let mut random = Random(31);
@@ -69,7 +63,7 @@ fn power_loss_on_an_old_database_loses_nothing() {
 
 /// sled does not sync the files that it keeps large values in.
 #[test]
-#[ignore = "needs root: run by .ci/run"]
+#[ignore = "needs root: run by .ci/full"]
 fn power_loss_keeps_values_in_files_of_their_own() {
     let mut disk = LoopDisk::new().unwrap();
     let mut random = Random(37);
@@ -91,7 +85,7 @@ fn power_loss_keeps_values_in_files_of_their_own() {
 /// Shows that the plug is pulled for real: a kill would lose nothing of what
 /// was handed to the kernel, synced or not.
 #[test]
-#[ignore = "needs root: run by .ci/run"]
+#[ignore = "needs root: run by .ci/full"]
 fn power_loss_takes_what_a_disk_only_pretends_to_sync() {
     let disk = LoopDisk::new().unwrap();
     let shim = Shim::new();
@@ -106,7 +100,7 @@ fn power_loss_takes_what_a_disk_only_pretends_to_sync() {
 /// Shows that a store is seen that does not wait for the disk.
 #[cfg(debug_assertions)]
 #[test]
-#[ignore = "needs root: run by .ci/run"]
+#[ignore = "needs root: run by .ci/full"]
 fn power_loss_takes_what_was_acknowledged_before_the_sync() {
     let early = [(common::child::ACKNOWLEDGE_EARLY, "1")];
     assert_loses_something(LoopDisk::new().unwrap(), &early);

@@ -1,16 +1,14 @@
 //! What a start makes of what the last life left behind.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
 
 use std::sync::Arc;
 
-use common::{Opened, entry, log_id, open_engine};
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{RaftLogReader as _, RaftSnapshotBuilder as _, Vote};
 use quorate_model::frame;
 use quorate_model::frame::Format;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError, Tree, Write};
+
+use crate::common::{self, Opened, entry, log_id, open_engine};
 
 const END: [u8; 20] = [0xff; 20];
 

@@ -1,5 +1,4 @@
 //! Segment files: what a crash leaves of them, damage, and the room that they take.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;

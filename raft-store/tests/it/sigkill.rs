@@ -1,22 +1,15 @@
 //! A process that acknowledges writes and is killed at random points loses
 //! nothing it acknowledged.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
-
-mod common;
+#![allow(clippy::print_stdout)]
 
 use std::path::Path;
 use std::time::Duration;
 
-use common::process::{Acknowledged, Writer};
-use common::verify::verify;
-use common::{DATABASES, Random};
+use crate::common::process::{Acknowledged, Writer};
+use crate::common::verify::verify;
+use crate::common::{DATABASES, Random};
 
 const ROUNDS: u64 = 25;
-
-#[test]
-fn writes_as_a_child() {
-    common::child::run_if_child();
-}
 
 #[test]
 fn sigkill_on_fresh_databases_loses_nothing() {

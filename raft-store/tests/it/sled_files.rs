@@ -1,7 +1,9 @@
 //! What becomes of sled's files: leftovers, damage, and those of another layout.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use quorate_faults::files::wait_until_unlocked;
 use quorate_raft_store::{Engine as _, SledEngine, Tree, Write};
+
+use crate::common::open_sled;
 
 const END: [u8; 16] = [0xff; 16];
 
@@ -14,7 +16,7 @@ fn put(engine: &SledEngine, key: Vec<u8>, value: Vec<u8>) {
 fn a_leftover_of_a_sled_snapshot_does_not_matter() {
     let directory = tempfile::tempdir().unwrap();
     let put_one = |value: u8| {
-        let engine = SledEngine::open(directory.path()).unwrap();
+        let engine = open_sled(directory.path()).unwrap();
         put(&engine, b"key".to_vec(), vec![value]);
         engine.sync().unwrap();
     };
@@ -34,7 +36,7 @@ fn a_database_that_was_never_finished_is_begun_anew() {
     }
     std::fs::create_dir(directory.path().join("blobs")).unwrap();
     for value in [1, 2] {
-        let engine = SledEngine::open(directory.path()).unwrap();
+        let engine = open_sled(directory.path()).unwrap();
         let before = engine.get(Tree::Log, b"key").unwrap();
         assert_eq!(before, (value > 1).then(|| vec![value - 1]));
         put(&engine, b"key".to_vec(), vec![value]);
@@ -46,9 +48,9 @@ fn a_database_that_was_never_finished_is_begun_anew() {
 #[test]
 fn a_database_without_its_data_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    drop(SledEngine::open(directory.path()).unwrap());
+    drop(open_sled(directory.path()).unwrap());
     std::fs::remove_file(directory.path().join("db")).unwrap();
-    let error = SledEngine::open(directory.path()).unwrap_err().to_string();
+    let error = open_sled(directory.path()).unwrap_err().to_string();
     assert!(error.contains("db is corrupt: it is missing"), "{error}");
 }
 
@@ -56,7 +58,7 @@ fn a_database_without_its_data_is_refused() {
 fn damage_to_sled_files_does_not_go_unseen() {
     let directory = tempfile::tempdir().unwrap();
     {
-        let engine = SledEngine::open(directory.path()).unwrap();
+        let engine = open_sled(directory.path()).unwrap();
         for index in 0..200_u64 {
             put(&engine, index.to_be_bytes().to_vec(), vec![5; 10_000]);
         }
@@ -97,8 +99,9 @@ fn segments_of_another_size_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let other = sled::Config::new().path(directory.path());
     drop(other.segment_size(8 << 20).open().unwrap());
+    wait_until_unlocked(&directory.path().join("db"));
     let before = std::fs::read(directory.path().join("db")).unwrap();
-    let error = SledEngine::open(directory.path()).unwrap_err().to_string();
+    let error = open_sled(directory.path()).unwrap_err().to_string();
     assert!(error.contains("has another layout"), "{error}");
     let after = std::fs::read(directory.path().join("db")).unwrap();
     assert!(before == after, "it was changed");

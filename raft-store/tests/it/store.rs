@@ -1,19 +1,19 @@
 //! The store at work: what is acknowledged when, snapshots, errors.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{ChainMachine, Opened, TestTypes, entry, entry_with, log_id, open_engine};
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{RaftLogReader as _, RaftSnapshotBuilder as _, SnapshotMeta, Vote};
 use quorate_raft_store::{
     Engine, MemoryEngine, Offload, SegmentEngine, SegmentOptions, SledEngine, SnapshotFile,
     StoreConfig, StoreError, Tree, open,
+};
+
+use crate::common::{
+    self, ChainMachine, Opened, TestTypes, entry, entry_with, log_id, open_engine,
 };
 
 async fn append(opened: &mut Opened, range: std::ops::Range<u64>) {

@@ -1,15 +1,13 @@
 //! openraft's own test suite for stores.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
 
 use std::sync::{Arc, RwLock};
 
-use common::{ChainMachine, DATABASES, TestLog, TestStates, TestTypes, open_disk};
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
 use quorate_raft_store::{Engine, MemoryEngine, Offload, StoreConfig, open};
 use tempfile::TempDir;
+
+use crate::common::{ChainMachine, DATABASES, TestLog, TestStates, TestTypes, open_disk};
 
 /// The engine in a directory of that name.
 struct OnDisk(&'static str);

@@ -1,8 +1,11 @@
 //! What a machine does to the processes on it when it fails: disks that return errors, are full,
 //! slow or lose their power, and clocks that are wrong. For tests and for the harness in `jepsen/`.
+//!
+//! The public modules are utilities shared by the tests of several crates.
 
 mod clock;
 mod disk;
+pub mod files;
 mod loop_disk;
 mod preload;
 

@@ -1,9 +1,5 @@
 //! Calls between nodes that get along.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +8,8 @@ use bytes::Bytes;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::member::Roles;
 use quorate_transport::{LinkError, Service, TransportConfig};
-use support::{Blueprint, SECOND, authority, name};
+
+use crate::support::{Blueprint, SECOND, authority, name};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_goes_both_ways_over_a_connection_that_one_side_made() {

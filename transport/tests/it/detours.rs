@@ -1,9 +1,5 @@
 //! Flows that a core carries between two nodes that do not know of each other.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -16,8 +12,9 @@ use quorate_model::member::Roles;
 use quorate_transport::{
     Caller, Courier, FlowReceiver, FlowSender, KnownPeer, Serve, Service, Transport, Way, hand_over,
 };
-use support::{Blueprint, SECOND, authority};
 use tokio::sync::mpsc;
+
+use crate::support::{Blueprint, SECOND, authority};
 
 /// A core: carries whatever comes.
 #[derive(Default)]

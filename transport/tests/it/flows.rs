@@ -1,9 +1,5 @@
 //! Frames one way, over real sockets.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +11,9 @@ use quorate_transport::{
     Caller, FlowError, FlowReceiver, FlowSender, KnownPeer, LinkError, Serve, Service,
     TransportConfig,
 };
-use support::{Blueprint, Node, SECOND, authority};
 use tokio::sync::{Semaphore, mpsc};
+
+use crate::support::{Blueprint, Node, SECOND, authority};
 
 /// Hands on what arrives, while it is allowed to read.
 struct Reader {

@@ -1,9 +1,5 @@
 //! Whoever reaches the UDP port and means harm, or has a certificate and does.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::net::UdpSocket;
 use std::sync::Arc;
 
@@ -13,8 +9,9 @@ use futures::future::BoxFuture;
 use quorate_transport::{
     Caller, Environment, Serve, Service, TransportConfig, Trust, Visit, VisitError,
 };
-use support::{Blueprint, Node, SECOND, authority};
 use tokio::sync::Notify;
+
+use crate::support::{Blueprint, Node, SECOND, authority};
 
 /// Two nodes that talk while something is done to the first.
 struct Pair {

@@ -1,9 +1,5 @@
 //! Who is not talked to, and what breaks nothing.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,7 +10,8 @@ use quorate_transport::{
     AuthorityHash, Environment, JoinToken, ProtocolRange, Service, TransportConfig, Trust, Visit,
     VisitError,
 };
-use support::{Blueprint, Node, SECOND, authority, name};
+
+use crate::support::{Blueprint, Node, SECOND, authority, name};
 
 /// The reason that node 2 sees, which is not as node 1 wants it.
 async fn refused(two: impl FnOnce(&mut Blueprint<'_>)) -> String {

@@ -9,7 +9,7 @@ use super::*;
 use crate::authentication::user_file::UserFile;
 use crate::authentication::user_line::line_with_salt;
 
-#[path = "../../../tests/support/scram_client.rs"]
+#[path = "../../../tests/it/support/scram_client.rs"]
 #[allow(dead_code)]
 mod scram_client;
 

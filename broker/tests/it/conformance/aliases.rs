@@ -8,8 +8,8 @@ use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, publish};
-use crate::connect::lasting;
+use super::bytes::{ConnectBytes, publish};
+use super::connect::lasting;
 use crate::support::{Client, TestBroker, message};
 
 conformance! {

@@ -6,8 +6,8 @@ use quorate_mqtt::packet::{ConnAck, Connect, LastWill, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, PINGREQ, counted, join, publish, subscribe};
-use crate::connect::lasting;
+use super::bytes::{ConnectBytes, PINGREQ, counted, join, publish, subscribe};
+use super::connect::lasting;
 use crate::support::{Received, TestBroker, VERSIONS, message};
 
 conformance! {

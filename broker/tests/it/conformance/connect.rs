@@ -8,7 +8,7 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{
+use super::bytes::{
     ConnectBytes, PINGREQ, PUBREL, acknowledgement, counted, join, packet, publish, subscribe,
 };
 use crate::support::users::UserFile;

@@ -3,7 +3,7 @@
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, counted, join};
+use super::bytes::{ConnectBytes, counted, join};
 use crate::support::{Client, TestBroker, VERSIONS};
 
 conformance! {

@@ -5,8 +5,8 @@ use quorate_mqtt::packet::{Disconnect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, PINGREQ, join, packet, publish, subscribe};
-use crate::connect::lasting;
+use super::bytes::{ConnectBytes, PINGREQ, join, packet, publish, subscribe};
+use super::connect::lasting;
 use crate::support::{Client, TestBroker, message};
 
 conformance! {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-use crate::registry::Covered;
+use super::registry::Covered;
 
 const STATEMENTS: &str = include_str!("statements.tsv");
 const WRITE: &str = "QUORATE_WRITE_GOLDEN";
@@ -36,7 +36,7 @@ This page is generated from the tests themselves, and a test compares the two: a
 a test fails the build, and so does a page that says something else. To write it anew:
 
 ```sh
-QUORATE_WRITE_GOLDEN=1 cargo test -p quorate-broker --test conformance document
+QUORATE_WRITE_GOLDEN=1 cargo test -p quorate-broker --test it conformance::document
 ```
 ";
 
@@ -68,7 +68,7 @@ type Tests = BTreeMap<(&'static str, &'static str), Vec<&'static Covered>>;
 /// The tests of each statement, by edition and name.
 fn tests() -> Tests {
     let mut tests = Tests::new();
-    for test in crate::COVERED.iter().copied().flatten() {
+    for test in super::COVERED.iter().copied().flatten() {
         for (edition, names) in test.statements {
             for name in *names {
                 tests.entry((edition, name)).or_default().push(test);
@@ -103,7 +103,7 @@ fn generate() -> String {
 fn link(test: &Covered) -> String {
     let module = test.module.rsplit("::").next().unwrap();
     let test = test.test;
-    format!("[{test}](../broker/tests/conformance/{module}.rs)")
+    format!("[{test}](../broker/tests/it/conformance/{module}.rs)")
 }
 
 fn path() -> PathBuf {

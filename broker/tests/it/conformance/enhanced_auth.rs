@@ -4,7 +4,7 @@ use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, counted, packet, text_property};
+use super::bytes::{ConnectBytes, counted, packet, text_property};
 use crate::support::users::UserFile;
 use crate::support::{Client, TestBroker};
 

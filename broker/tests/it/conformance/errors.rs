@@ -6,8 +6,8 @@ use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, PUBACK, acknowledgement, join, packet, publish, subscribe};
-use crate::connect::lasting;
+use super::bytes::{ConnectBytes, PUBACK, acknowledgement, join, packet, publish, subscribe};
+use super::connect::lasting;
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {

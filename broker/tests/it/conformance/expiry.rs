@@ -7,8 +7,8 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, Publish};
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{PUBCOMP, PUBREC, PUBREL, acknowledgement};
-use crate::connect::lasting;
+use super::bytes::{PUBCOMP, PUBREC, PUBREL, acknowledgement};
+use super::connect::lasting;
 use crate::support::{TestBroker, message};
 
 conformance! {

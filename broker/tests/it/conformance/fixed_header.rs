@@ -4,7 +4,7 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{
+use super::bytes::{
     ConnectBytes, PINGREQ, PINGRESP, PUBREC, PUBREL, acknowledgement, join, packet, publish,
     subscribe, unsubscribe,
 };

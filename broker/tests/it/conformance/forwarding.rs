@@ -3,8 +3,8 @@
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, counted, join, publish, text_property, user_property};
-use crate::connect::lasting;
+use super::bytes::{ConnectBytes, counted, join, publish, text_property, user_property};
+use super::connect::lasting;
 use crate::support::{Received, TestBroker};
 
 conformance! {

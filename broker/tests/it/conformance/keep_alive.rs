@@ -9,7 +9,7 @@ use quorate_mqtt::packet::{Connect, LastWill, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{PUBACK, PUBREL, acknowledgement, publish};
+use super::bytes::{PUBACK, PUBREL, acknowledgement, publish};
 use crate::support::{Received, TestBroker, VERSIONS, message};
 
 conformance! {

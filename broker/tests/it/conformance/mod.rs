@@ -1,7 +1,5 @@
 //! Conformance to both standards of MQTT, statement by statement, over real sockets.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 #[macro_use]
 mod registry;
 
@@ -38,8 +36,6 @@ mod shared;
 mod suback;
 mod subscribe;
 mod subscription_ids;
-#[path = "../support/mod.rs"]
-mod support;
 mod topics;
 mod transport;
 mod unsubscribe;

@@ -5,8 +5,8 @@ use std::num::NonZeroU16;
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{PUBCOMP, PUBREC, PUBREL, acknowledgement, publish};
-use crate::connect::lasting;
+use super::bytes::{PUBCOMP, PUBREC, PUBREL, acknowledgement, publish};
+use super::connect::lasting;
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {

@@ -8,7 +8,7 @@ use quorate_mqtt::limits::Limits;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{
+use super::bytes::{
     PUBACK, PUBCOMP, PUBREC, PUBREL, acknowledgement, join, publish, subscribe, unsubscribe,
 };
 use crate::support::{TestBroker, VERSIONS, message};

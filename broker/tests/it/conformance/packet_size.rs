@@ -7,11 +7,11 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{
+use super::bytes::{
     PUBACK, PUBCOMP, PUBREC, PUBREL, acknowledgement, publish, refusal, subscribe, unsubscribe,
     user_property,
 };
-use crate::connect::lasting;
+use super::connect::lasting;
 use crate::support::{Client, Received, TestBroker, message};
 
 conformance! {

@@ -2,7 +2,7 @@
 
 use quorate_model::retained::QoS;
 
-use crate::bytes::{PINGREQ, PINGRESP};
+use super::bytes::{PINGREQ, PINGRESP};
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {

@@ -6,7 +6,7 @@ use quorate_mqtt::packet::SubscriptionOptions;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{PUBREL, acknowledgement, packet, publish, text_property};
+use super::bytes::{PUBREL, acknowledgement, packet, publish, text_property};
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {

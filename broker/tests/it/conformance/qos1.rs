@@ -2,8 +2,8 @@
 
 use quorate_model::retained::QoS;
 
-use crate::bytes::{PUBACK, PUBREC, acknowledgement, publish};
-use crate::connect::lasting;
+use super::bytes::{PUBACK, PUBREC, acknowledgement, publish};
+use super::connect::lasting;
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {

@@ -3,8 +3,8 @@
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{PUBACK, PUBCOMP, PUBREC, PUBREL, acknowledgement, publish, refusal};
-use crate::connect::lasting;
+use super::bytes::{PUBACK, PUBCOMP, PUBREC, PUBREL, acknowledgement, publish, refusal};
+use super::connect::lasting;
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {

@@ -3,8 +3,8 @@
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{PUBREL, acknowledgement, publish};
-use crate::connect::lasting;
+use super::bytes::{PUBREL, acknowledgement, publish};
+use super::connect::lasting;
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {

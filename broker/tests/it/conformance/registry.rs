@@ -4,7 +4,7 @@
 #[derive(Debug)]
 pub(crate) struct Covered {
     pub(crate) test: &'static str,
-    /// The module that it is in: `conformance::connect`.
+    /// The module that it is in: `it::conformance::connect`.
     pub(crate) module: &'static str,
     /// By edition of the standard, as the list of statements calls it.
     pub(crate) statements: &'static [(&'static str, &'static [&'static str])],
@@ -15,8 +15,8 @@ pub(crate) struct Covered {
 /// name without a function does not compile.
 macro_rules! conformance {
     ($($test:ident: $($edition:ident [$($statement:literal),* $(,)?]),+;)*) => {
-        pub(crate) const COVERED: &[$crate::registry::Covered] = &[$(
-            $crate::registry::Covered {
+        pub(crate) const COVERED: &[$crate::conformance::registry::Covered] = &[$(
+            $crate::conformance::registry::Covered {
                 test: stringify!($test),
                 module: module_path!(),
                 statements: &[$(

@@ -4,7 +4,7 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use crate::connect::lasting;
+use super::connect::lasting;
 use crate::support::{Client, TestBroker, message};
 
 conformance! {

@@ -9,7 +9,7 @@ use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::connect::lasting;
+use super::connect::lasting;
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {

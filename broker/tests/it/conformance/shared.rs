@@ -3,8 +3,8 @@
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{PUBACK, PUBREC, PUBREL, acknowledgement, refusal};
-use crate::connect::lasting;
+use super::bytes::{PUBACK, PUBREC, PUBREL, acknowledgement, refusal};
+use super::connect::lasting;
 use crate::support::{Client, TestBroker, message};
 
 conformance! {

@@ -8,8 +8,8 @@ use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{join, subscribe};
-use crate::connect::lasting;
+use super::bytes::{join, subscribe};
+use super::connect::lasting;
 use crate::support::{Client, TestBroker, VERSIONS, message};
 
 conformance! {

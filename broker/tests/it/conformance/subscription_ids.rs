@@ -4,8 +4,8 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{join, publish, subscribe, variable_integer};
-use crate::connect::lasting;
+use super::bytes::{join, publish, subscribe, variable_integer};
+use super::connect::lasting;
 use crate::support::{Client, Received, TestBroker, message};
 
 conformance! {

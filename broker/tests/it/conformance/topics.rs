@@ -5,7 +5,7 @@ use quorate_mqtt::packet::SubscriptionOptions;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, counted, join, publish, subscribe, unsubscribe};
+use super::bytes::{ConnectBytes, counted, join, publish, subscribe, unsubscribe};
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {

@@ -7,7 +7,7 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, PINGREQ, PUBACK, acknowledgement, join, publish, subscribe};
+use super::bytes::{ConnectBytes, PINGREQ, PUBACK, acknowledgement, join, publish, subscribe};
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {

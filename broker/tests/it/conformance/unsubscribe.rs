@@ -5,8 +5,8 @@ use quorate_mqtt::packet::{Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{PUBACK, acknowledgement, join, subscribe, unsubscribe};
-use crate::connect::lasting;
+use super::bytes::{PUBACK, acknowledgement, join, subscribe, unsubscribe};
+use super::connect::lasting;
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {

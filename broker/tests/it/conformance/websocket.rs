@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use quorate_broker::Carrier;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, PINGREQ, join, publish, subscribe};
+use super::bytes::{ConnectBytes, PINGREQ, join, publish, subscribe};
 use crate::support::{PATH, TestBroker, VERSIONS, connect, listener, websocket};
 
 conformance! {

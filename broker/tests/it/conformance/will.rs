@@ -8,8 +8,8 @@ use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, SubscriptionOp
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::bytes::{ConnectBytes, counted, join, user_property};
-use crate::connect::lasting;
+use super::bytes::{ConnectBytes, counted, join, user_property};
+use super::connect::lasting;
 use crate::support::{Client, TestBroker, VERSIONS};
 
 conformance! {

@@ -9,7 +9,7 @@ use quorate_mqtt::packet::{Connect, LastWill, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::Quic;
+use super::Quic;
 use crate::support::{Client, QuicClient, QuicStream, message};
 
 pub(crate) fn will() -> LastWill<'static> {

@@ -11,7 +11,7 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
-use crate::Quic;
+use super::Quic;
 use crate::support::{Client, message};
 
 #[test]

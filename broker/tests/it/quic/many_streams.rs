@@ -9,7 +9,7 @@ use quorate_mqtt::packet::{Acknowledgement, Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::Quic;
+use super::Quic;
 use crate::support::{Client, VERSIONS, id, message};
 
 fn bytes(packets: &[Packet<'_>]) -> Vec<u8> {

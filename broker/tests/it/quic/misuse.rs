@@ -8,7 +8,7 @@ use quorate_mqtt::packet::{Connect, Disconnect, Packet, Publish};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::Quic;
+use super::Quic;
 use crate::support::message;
 
 /// Says it on a data stream; the broker says on the control stream why it ends the
@@ -47,7 +47,7 @@ fn a_disconnect_on_a_data_stream_is_no_goodbye() {
     watcher.subscribe_to("will", QoS::AtMostOnce);
     let connection = quic.open();
     let mut connect = Connect::new(Version::V5, "rude");
-    connect.will = Some(crate::endings::will());
+    connect.will = Some(super::endings::will());
     let mut control = connection.connect(&connect);
     let mut data = connection.on_new_stream(Version::V5);
     data.send_bytes(&[0xe0, 0]);

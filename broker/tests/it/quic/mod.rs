@@ -1,10 +1,5 @@
 //! MQTT over QUIC, with a client of quinn's.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod endings;
 mod limits;
 mod many_streams;
@@ -17,7 +12,8 @@ use quinn::TransportConfig;
 use quorate_broker::{Carrier, ListenerConfig, TlsVersion};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
-use support::{Authority, Client, QuicClient, TestBroker, listener};
+
+use crate::support::{Authority, Client, QuicClient, TestBroker, listener};
 
 /// A broker with a QUIC listener and one for TCP, and who vouches for it.
 struct Quic {

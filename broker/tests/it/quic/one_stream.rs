@@ -9,7 +9,7 @@ use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use crate::Quic;
+use super::Quic;
 use crate::support::{Client, QuicClient, TestBroker, VERSIONS, listener, message};
 
 const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];

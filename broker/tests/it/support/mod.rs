@@ -1,6 +1,6 @@
 //! A broker on a free port, and clients that say exactly what they are told to.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, dead_code, unused_imports)]
+#![allow(dead_code, unused_imports)]
 
 mod authority;
 mod client;
@@ -72,6 +72,8 @@ impl TestBroker {
     }
 
     pub(crate) fn config() -> BrokerConfig {
+        // Several concurrent tests open hundreds of sockets each.
+        quorate_faults::files::raise_open_file_limit().unwrap();
         BrokerConfig {
             listeners: vec![listener(Carrier::TCP)],
             authentication: AuthenticationConfig::default(),

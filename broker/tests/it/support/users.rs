@@ -1,25 +1,24 @@
 //! A file with users, gone with its owner.
 
-use std::path::{Path, PathBuf};
-
 use quorate_broker::{AuthenticationConfig, user_line};
+use tempfile::{NamedTempFile, TempPath};
 
 /// What most clients expect.
 pub(crate) const ITERATIONS: u32 = 4096;
 
 pub(crate) struct UserFile {
-    path: PathBuf,
+    path: TempPath,
 }
 
 impl UserFile {
-    /// `test` tells the files of tests apart that run at the same time.
+    /// `test` is the prefix of the file name.
     pub(crate) fn new(test: &str, users: &[(&str, &str)]) -> Self {
         Self::slow(test, users, ITERATIONS)
     }
 
     /// The more iterations, the longer a password takes.
     pub(crate) fn slow(test: &str, users: &[(&str, &str)], iterations: u32) -> Self {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{test}.users"));
+        let path = NamedTempFile::with_prefix(test).unwrap().into_temp_path();
         let lines = users
             .iter()
             .map(|(name, password)| user_line(name, password, iterations).unwrap() + "\n");
@@ -36,13 +35,7 @@ impl UserFile {
     pub(crate) fn config(&self, allow_anonymous: bool) -> AuthenticationConfig {
         AuthenticationConfig {
             allow_anonymous,
-            scram_users: Some(self.path.clone()),
+            scram_users: Some(self.path.to_path_buf()),
         }
-    }
-}
-
-impl Drop for UserFile {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
     }
 }

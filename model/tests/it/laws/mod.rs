@@ -1,5 +1,4 @@
 //! Laws that hold for any history of commands.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod histories;
 
@@ -12,7 +11,7 @@ use quorate_model::state::ClusterState;
 use quorate_model::view::ClusterView;
 use quorate_model::wire;
 
-use crate::histories::{History, history};
+use self::histories::{History, history};
 
 fn chunks_of(state: &ClusterState) -> Vec<Vec<u8>> {
     let mut image = state.image();

@@ -1,15 +1,11 @@
 //! The client against the servers: each endpoint, each kind of failure.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-#[path = "common/http.rs"]
-mod http;
-
-use common::scripted_node::{ScriptedNode, status};
-use common::{Served, event, token_info, work};
 use quorate_admin::api::{Code, CreateTokenRequest, JoinRequest, Problem, Secret, TokenRole};
 use quorate_admin::{AdminClient, ClientError, Metric};
+
+use crate::common::http;
+use crate::common::scripted_node::{ScriptedNode, status};
+use crate::common::{Served, event, token_info, work};
 
 async fn call_everything(client: &AdminClient) {
     assert_eq!(client.status().await.unwrap(), status());

@@ -1,17 +1,13 @@
 //! What must not hurt: garbage, floods, and web pages that aim at loopback.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-#[path = "common/http.rs"]
-mod http;
-
 use std::time::{Duration, Instant};
 
-use common::Served;
 use quorate_admin::api::{Code, Problem};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+
+use crate::common::Served;
+use crate::common::http;
 
 fn problem(answer: &http::Answer) -> Problem {
     serde_json::from_str(&answer.body).unwrap_or_else(|_| panic!("no problem: {answer:?}"))

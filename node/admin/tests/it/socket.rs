@@ -1,18 +1,15 @@
 //! The file of the admin socket: who may open it, when it appears and goes.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use common::scripted_node::ScriptedNode;
-use common::{Served, mode};
 use quorate_admin::{AdminSocket, BindError, serve_tcp};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, UnixStream};
+
+use crate::common::scripted_node::ScriptedNode;
+use crate::common::{Served, mode};
 
 #[tokio::test]
 async fn only_the_owner_may_open_it_and_it_goes_at_the_end() {

@@ -25,8 +25,9 @@ pub const ACKNOWLEDGE_EARLY: &str = "QUORATE_TEST_ACKNOWLEDGE_EARLY";
 const ENTRIES_PER_SNAPSHOT: u64 = 150;
 const ENTRIES_KEPT: u64 = 60;
 
-/// To be called by a test of the same binary that does nothing otherwise.
-pub fn run_if_child() {
+/// Entry point of the child process. Does nothing in a normal test run.
+#[test]
+fn writes_as_a_child() {
     let Some(directory) = std::env::var_os(DIRECTORY) else {
         return;
     };

@@ -1,6 +1,6 @@
 //! What the tests of the store share: a machine whose state proves what was
 //! applied, and entries whose content follows from their index.
-#![allow(dead_code, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
+#![allow(dead_code, unreachable_pub)]
 
 pub mod child;
 pub mod process;
@@ -15,6 +15,7 @@ use std::sync::{Arc, RwLock};
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, Vote};
+use quorate_faults::files::wait_until_unlocked;
 use quorate_raft_store::{
     Capture, Engine, Image, LogStore, Machine, MachineError, Payload, SegmentEngine, SledEngine,
     SnapshotFile, StateMachineStore, StoreConfig, StoreError, open,
@@ -168,10 +169,16 @@ pub fn open_configured(engine: Arc<dyn Engine>, config: StoreConfig) -> Result<O
 /// Each engine that writes to a disk has directories of its own name.
 pub const DATABASES: [&str; 2] = ["sled", "segments"];
 
+/// Opens a sled database once its previous instance has released the file lock.
+pub fn open_sled(path: &Path) -> Result<SledEngine, StoreError> {
+    wait_until_unlocked(&path.join("db"));
+    SledEngine::open(path)
+}
+
 pub fn open_disk(path: &Path) -> Result<Arc<dyn Engine>, StoreError> {
     match path.ends_with("segments") {
         true => Ok(Arc::new(SegmentEngine::open(path)?)),
-        false => Ok(Arc::new(SledEngine::open(path)?)),
+        false => Ok(Arc::new(open_sled(path)?)),
     }
 }
 

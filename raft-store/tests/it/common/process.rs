@@ -3,25 +3,17 @@
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, mpsc};
+use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use quorate_faults::files::wait_until_unlocked;
 
 use super::child;
 use super::shim::Shim;
 
 /// For a child that hangs, not for one that is slow.
 const PATIENCE: Duration = Duration::from_secs(120);
-
-/// Held to start a child, and, shared, to have a database open in this process. A child
-/// holds all open files of this process for a moment, among them the lock of a database
-/// that another test may close meanwhile, and which its own child could not open then.
-static STARTS: RwLock<()> = RwLock::new(());
-
-/// For as long as a database is open in this process.
-pub fn no_child_starts() -> RwLockReadGuard<'static, ()> {
-    STARTS.read().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// What a child acknowledged.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +50,7 @@ impl Writer {
         command
             .args([
                 "--exact",
-                "writes_as_a_child",
+                "common::child::writes_as_a_child",
                 "--nocapture",
                 "--include-ignored",
             ])
@@ -70,10 +62,8 @@ impl Writer {
         if let Some(entries) = entries {
             command.env(child::ENTRIES, entries.to_string());
         }
-        let mut child = {
-            let _alone = STARTS.write().unwrap_or_else(PoisonError::into_inner);
-            command.spawn().unwrap()
-        };
+        wait_until_unlocked(&directory.join("db"));
+        let mut child = command.spawn().unwrap();
         let output = child.stdout.take().unwrap();
         let (sender, first) = mpsc::sync_channel(1);
         let reader = std::thread::spawn(move || {

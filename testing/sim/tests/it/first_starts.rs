@@ -1,7 +1,5 @@
 //! Cores that start for the first time: never two clusters, and one in the end.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 use quorate_model::mutant::{Mutant, Planted};
 use quorate_sim::first_starts::plan::FirstPlan;
 use quorate_sim::first_starts::run;

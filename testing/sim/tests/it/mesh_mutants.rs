@@ -135,20 +135,20 @@ fn assert_found((mutant, signs): &(Mutant, &[&str])) {
 }
 
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn planted_bugs_are_found() {
     SIGNS[..HALF].iter().for_each(assert_found);
 }
 
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn more_planted_bugs_are_found() {
     SIGNS[HALF..].iter().for_each(assert_found);
 }
 
 /// What happens in the plans that were made for a bug is in few others.
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn those_plans_pass_without_a_bug() {
     for mutant in [
         Mutant::NoFencing,
@@ -165,7 +165,7 @@ fn those_plans_pass_without_a_bug() {
 /// A wrong view does not stay: the digest tells, and the next one is right until it is misled
 /// again.
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn a_replicant_that_is_misled_begins_anew_and_goes_on() {
     let planted = Planted::new(Mutant::FeedOffByOne);
     let measured = feed_lag::measure(8, 4_000, planted).unwrap();

@@ -1,8 +1,6 @@
 //! Whole nodes with their brokers and clients: some seeds, and the proof that a seed tells one
 //! story.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 use quorate_model::mutant::Planted;
 use quorate_sim::mesh::plan::MeshPlan;
 use quorate_sim::mesh::reach::MeshReach;

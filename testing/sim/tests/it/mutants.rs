@@ -59,43 +59,43 @@ fn assert_found(mutant: Mutant) {
 }
 
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn acknowledging_before_the_sync_is_found() {
     assert_found(Mutant::AckBeforeSync);
 }
 
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn forgetting_the_vote_is_found() {
     assert_found(Mutant::ForgetVote);
 }
 
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn stale_reads_are_found() {
     assert_found(Mutant::StaleRead);
 }
 
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn nondeterministic_apply_is_found() {
     assert_found(Mutant::NondeterministicApply);
 }
 
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn applying_retries_again_is_found() {
     assert_found(Mutant::NoDeduplication);
 }
 
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn claiming_without_comparing_is_found() {
     assert_found(Mutant::ClaimWithoutCompare);
 }
 
 #[test]
-#[ignore = "takes minutes: run by .ci/run"]
+#[ignore = "takes minutes: run by .ci/full"]
 fn snapshots_off_by_one_are_found() {
     assert_found(Mutant::SnapshotOffByOne);
 }

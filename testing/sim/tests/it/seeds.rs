@@ -1,8 +1,6 @@
 //! The normal run of the simulator: some seeds, the plans that failed once, and
 //! the proof that a seed tells one story.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 use std::path::Path;
 
 use quorate_model::mutant::Planted;

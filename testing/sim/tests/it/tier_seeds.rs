@@ -1,8 +1,6 @@
 //! Whole core nodes that join, leave, race and move under faults: some seeds,
 //! and the proof that a seed tells one story.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 use quorate_core::tier::FaultPoint;
 use quorate_model::mutant::{Mutant, Planted};
 use quorate_sim::runner;

@@ -1,6 +1,6 @@
 //! Nodes of small clusters in this process, over real sockets on loopback.
 
-#![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
+#![allow(dead_code)]
 
 use std::net::UdpSocket;
 use std::sync::Arc;

@@ -1,9 +1,5 @@
 //! HTTP by hand, for what the client would never send.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-// Each test file uses a part of it.
-#![allow(dead_code)]
-
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

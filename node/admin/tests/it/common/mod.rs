@@ -1,9 +1,7 @@
 //! Servers around a scripted node.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-// Each test file uses a part of it.
-#![allow(dead_code)]
-
+pub(crate) mod http;
+#[allow(dead_code, reason = "shared with the node tests")]
 pub(crate) mod scripted_node;
 
 use std::net::SocketAddr;
