@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_discovery::{Mcast, McastConfig, Own, Strategy};
+use quorate_faults::ports::free_port;
 use quorate_model::node_name::NodeName;
-
-use crate::servers::ports::free_port;
 
 fn config(ports: &[u16]) -> McastConfig {
     McastConfig {

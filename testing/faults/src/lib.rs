@@ -7,6 +7,7 @@ mod clock;
 mod disk;
 pub mod files;
 mod loop_disk;
+pub mod ports;
 mod preload;
 
 pub use self::clock::WrongClock;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use quorate_faults::ports::free_port;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::member::Roles;
 use quorate_transport::{LinkError, Service, TransportConfig};
@@ -69,7 +70,11 @@ async fn messages_of_any_size_and_many_at_once() {
 async fn a_restarted_node_is_reached_again_at_its_old_and_at_its_new_address() {
     let authority = authority(1);
     let one = Blueprint::new(1, &authority).start();
-    let two = Blueprint::new(2, &authority).start();
+    let two = Blueprint {
+        socket: Some(UdpSocket::bind(("127.0.0.1", free_port())).unwrap()),
+        ..Blueprint::new(2, &authority)
+    }
+    .start();
     one.knows(&two);
     one.call(&two, Service::Raft, 1).await.unwrap();
     let (address, key) = (two.address.clone(), two.key.clone());

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use openraft::TokioRuntime;
 use quinn::{AsyncUdpSocket, Runtime};
+use quorate_faults::ports::free_port;
 use quorate_model::cluster::ClusterName;
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_model::member::Roles;
@@ -85,8 +86,7 @@ struct Disk {
 }
 
 pub(super) fn free_address() -> SocketAddr {
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    socket.local_addr().unwrap()
+    (Ipv4Addr::LOCALHOST, free_port()).into()
 }
 
 impl Home {
@@ -211,16 +211,23 @@ impl Home {
     }
 
     pub(super) async fn start(self: &Arc<Self>) -> Node {
+        self.try_start().await.unwrap()
+    }
+
+    pub(super) async fn try_start(self: &Arc<Self>) -> Result<Node, NodeError> {
+        let deadline = Instant::now() + PATIENCE;
         loop {
-            match self.try_start().await {
+            match self.start_once().await {
                 // QUIC lets go of it a moment after the node has stopped.
-                Err(NodeError::Socket(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
-                started => return started.unwrap(),
+                Err(NodeError::Socket(_)) if Instant::now() < deadline => {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                started => return started,
             }
         }
     }
 
-    pub(super) async fn try_start(self: &Arc<Self>) -> Result<Node, NodeError> {
+    async fn start_once(self: &Arc<Self>) -> Result<Node, NodeError> {
         let settings = NodeSettings {
             name: self.name.clone(),
             roles: self.roles,

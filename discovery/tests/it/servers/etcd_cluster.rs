@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::ports::free_port;
+use quorate_faults::ports::free_port;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

@@ -4,4 +4,3 @@ pub(crate) mod api_server;
 pub(crate) mod authority;
 pub(crate) mod etcd_cluster;
 pub(crate) mod name_server;
-pub(crate) mod ports;

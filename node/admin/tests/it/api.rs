@@ -2,6 +2,7 @@
 
 use quorate_admin::api::{Code, CreateTokenRequest, JoinRequest, Problem, Secret, TokenRole};
 use quorate_admin::{AdminClient, ClientError, Metric};
+use quorate_faults::ports::free_port;
 
 use crate::common::http;
 use crate::common::scripted_node::{ScriptedNode, status};
@@ -126,9 +127,7 @@ async fn no_node_behind_the_socket() {
 
 #[tokio::test]
 async fn no_node_behind_the_address() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    drop(listener);
+    let url = format!("http://127.0.0.1:{}", free_port());
     let error = AdminClient::http(&url).unwrap().status().await.unwrap_err();
     assert!(
         matches!(error, ClientError::NothingListens { .. }),
