@@ -11,7 +11,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::scram_client::{METHOD, ScramClient};
 use crate::support::users::UserFile;
-use crate::support::{Client, TestBroker, message};
+use crate::support::{Client, SHORT_TIMEOUT, TestBroker, message};
 
 const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
 const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
@@ -207,7 +207,7 @@ fn who_does_not_answer_is_not_waited_for() {
     let users = UserFile::new("silent", &USERS);
     let broker = TestBroker::configured(|config| {
         config.authentication = users.config(false);
-        config.listeners[0].first_packet_timeout = Duration::from_millis(300);
+        config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
     });
     let (mut client, _) = begin(&broker, "id", &alice());
     client.expect_closed();

@@ -28,7 +28,7 @@ use quorate_transport::{
 };
 use tokio::time::Instant;
 
-use crate::support::{Client, LocalPlane, TestBroker, id, message};
+use crate::support::{Client, LocalPlane, PATIENCE, TestBroker, id, message};
 
 struct Host(Neighbours);
 
@@ -96,8 +96,9 @@ fn a_node_whose_tenure_is_over_acknowledges_nothing() {
     let mut client = Client::open(broker.addresses()[0], Version::V5);
     client.connect(&Connect::new(Version::V5, "c"));
     let publish = message("t", QoS::AtLeastOnce, b"x");
-    neighbours.serve(Tenure::Until(Instant::now() + SECOND / 5));
+    neighbours.serve(Tenure::Until(Instant::now() + 60 * SECOND));
     client.publish(&publish);
+    neighbours.serve(Tenure::Until(Instant::now() + SECOND / 5));
     std::thread::sleep(SECOND / 4);
     client.send(&Packet::Publish(publish.clone()));
     client.expect_silence();
@@ -254,7 +255,7 @@ impl Neighbourhood {
 async fn open(from: &network::Node) -> FlowSender {
     let flow = from
         .transport
-        .open_flow(NodeId::new(1), Service::Messages, 5 * SECOND);
+        .open_flow(NodeId::new(1), Service::Messages, PATIENCE);
     flow.await.unwrap()
 }
 
@@ -318,7 +319,7 @@ async fn what_is_against_the_rules_harms_nobody_else() {
         let mut flow = open(&member).await;
         let frames = [opening().into(), bytes.into()];
         flow.send(&frames).await.unwrap();
-        let until = Instant::now() + 10 * SECOND;
+        let until = Instant::now() + PATIENCE;
         while refused() <= number as u64 {
             assert!(Instant::now() < until, "frame {number}");
             tokio::time::sleep(SECOND / 100).await;
@@ -329,11 +330,11 @@ async fn what_is_against_the_rules_harms_nobody_else() {
     let frames = [opening().into(), batch(1, "t", b"strange").into()];
     // It may be closed before that.
     let _ = flow.send(&frames).await;
-    let lost = tokio::time::timeout(10 * SECOND, flow.lost());
+    let lost = tokio::time::timeout(PATIENCE, flow.lost());
     lost.await.unwrap();
     // Nor is an earlier life of one.
     let earlier = nodes.peer(2, 1).transport;
-    let flow = earlier.open_flow(NodeId::new(1), Service::Messages, 5 * SECOND);
+    let flow = earlier.open_flow(NodeId::new(1), Service::Messages, PATIENCE);
     assert!(flow.await.is_err());
     let mut flow = open(&member).await;
     // Its publisher was answered, so it arrives, though no client of this node may send as much.

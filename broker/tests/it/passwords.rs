@@ -13,7 +13,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::users::{ITERATIONS, UserFile};
-use crate::support::{self, TestBroker, VERSIONS, message};
+use crate::support::{self, PATIENCE, SHORT_TIMEOUT, TestBroker, VERSIONS, message, wait_until};
 
 const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
 /// A password takes the better part of a second.
@@ -205,7 +205,22 @@ fn passwords_stall_nobody_and_too_many_are_turned_away() {
     }
     bystander.expect_silence();
     for version in VERSIONS {
-        refused(&broker, &connect_in(version), ReasonCode::ServerBusy);
+        // Each finished hash frees a slot, so a client may be queued instead of refused.
+        wait_until(|| {
+            let mut client = broker.socket(version);
+            client.send(&Packet::Connect(connect_in(version)));
+            let socket = client.socket.as_ref().unwrap();
+            socket
+                .set_read_timeout(Some(Duration::from_millis(50)))
+                .unwrap();
+            let is_answered = socket.peek(&mut [0]).is_ok();
+            socket.set_read_timeout(Some(PATIENCE)).unwrap();
+            if is_answered {
+                client.expect_refusal(ReasonCode::ServerBusy);
+            }
+            waiting.push(client);
+            is_answered
+        });
     }
     bystander.expect_silence();
     // Who was there in time is let in, however long it takes.
@@ -217,11 +232,27 @@ fn nobody_waits_for_a_password_for_ever() {
     let users = UserFile::slow("late", &[("alice", "pencil")], SLOW);
     let broker = TestBroker::configured(|config| {
         config.authentication = users.config(true);
-        config.listeners[0].first_packet_timeout = Duration::from_millis(150);
+        config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
+        config.threads = 1;
     });
-    for version in VERSIONS {
-        let late = connect(version, "late", "alice", "pencil");
-        refused(&broker, &late, ReasonCode::ServerBusy);
+    // These time out first, behind a backlog that fits the queue but outlasts the timeout.
+    let mut late = VERSIONS.map(|version| broker.socket(version));
+    let mut backlog: Vec<_> = (0..100).map(|_| broker.socket(Version::V5)).collect();
+    for client in &mut backlog {
+        client.send(&Packet::Connect(connect(
+            Version::V5,
+            "early",
+            "alice",
+            "wrong",
+        )));
+    }
+    broker.client(Version::V5, "barrier").expect_silence();
+    for client in &mut late {
+        let request = connect(client.version, "late", "alice", "pencil");
+        client.send(&Packet::Connect(request));
+    }
+    for client in &mut late {
+        client.expect_refusal(ReasonCode::ServerBusy);
     }
 }
 

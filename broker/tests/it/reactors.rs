@@ -13,7 +13,7 @@ use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, SubscriptionOp
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, Received, TestBroker, id, message};
+use crate::support::{Client, Received, SHORT_TIMEOUT, TestBroker, id, message, wait_until};
 
 /// Enough clients that each reactor has some.
 const CLIENTS: usize = 24;
@@ -198,9 +198,7 @@ fn the_cluster_knows_what_is_wanted() {
     clients[0].subscribe_to("other", QoS::AtMostOnce);
     assert_eq!(broker.plane.route_count(), 1);
     clients[0].unsubscribe(&["other"]);
-    while broker.plane.route_count() > 0 {
-        thread::yield_now();
-    }
+    wait_until(|| broker.plane.route_count() == 0);
 }
 
 /// Whoever asks for a route that another client was refused, and has not been told of yet,
@@ -249,9 +247,8 @@ fn a_route_that_was_refused_is_granted_to_nobody() {
 
 #[test]
 fn nobody_waits_for_ever_to_be_let_in() {
-    let timeout = Duration::from_millis(300);
     let broker = TestBroker::configured(|config| {
-        config.listeners[0].first_packet_timeout = timeout;
+        config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
     });
     broker.plane.hold_back();
     let mut client = broker.socket(Version::V5);
@@ -310,7 +307,7 @@ fn who_is_held_up_is_not_taken_for_silent() {
     let mut others = [(); 2].map(|()| broker.client(Version::V5, ""));
     let mut greedy = broker.socket(Version::V5);
     greedy.connect(&Connect {
-        keep_alive_s: 1,
+        keep_alive_s: 2,
         ..Connect::new(Version::V5, "greedy")
     });
     broker.plane.hold_back();
@@ -321,7 +318,7 @@ fn who_is_held_up_is_not_taken_for_silent() {
         let filters: Vec<_> = filters.map(|filter| (filter, options)).collect();
         greedy.ask_for(packet, &filters);
     }
-    thread::sleep(Duration::from_millis(3_500));
+    thread::sleep(Duration::from_millis(6_500));
     for other in &mut others {
         other.expect_silence();
     }

@@ -10,7 +10,7 @@ use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{PATIENCE, TestBroker, VERSIONS, message};
+use crate::support::{PATIENCE, SHORT_TIMEOUT, TestBroker, VERSIONS, message};
 
 const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
@@ -244,13 +244,13 @@ fn whoever_sends_a_large_message_slowly_is_not_silent() {
     let mut subscriber = broker.client(Version::V5, "subscriber");
     subscriber.subscribe_to("t", QoS::AtLeastOnce);
     let mut connect = Connect::new(Version::V5, "slow");
-    connect.keep_alive_s = 1;
+    connect.keep_alive_s = 2;
     let mut slow = broker.connect(&connect);
     let payload = [b'x'; 5_000];
     let mut bytes = Vec::new();
     let publish = message("t", QoS::AtLeastOnce, &payload);
     encode(Version::V5, &Packet::Publish(publish), &mut bytes);
-    for part in bytes.chunks(bytes.len() / 8 + 1) {
+    for part in bytes.chunks(bytes.len() / 16 + 1) {
         thread::sleep(Duration::from_millis(400));
         slow.send_bytes(part);
     }
@@ -326,9 +326,8 @@ fn filters_that_are_not_taken_are_named_one_by_one() {
 /// However soon it had to send its first one.
 #[test]
 fn whoever_is_sent_away_has_its_time_to_read_that() {
-    let patience = Duration::from_millis(300);
     let broker = TestBroker::configured(|config| {
-        config.listeners[0].first_packet_timeout = patience;
+        config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
         config.drain_timeout = Duration::from_secs(60);
     });
     let mut client = broker.client(Version::V5, "client");
@@ -339,7 +338,7 @@ fn whoever_is_sent_away_has_its_time_to_read_that() {
         }
         other => panic!("{other:?} instead of a DISCONNECT"),
     }
-    thread::sleep(patience * 4);
+    thread::sleep(SHORT_TIMEOUT + Duration::from_secs(1));
     assert!(!stopping.is_finished(), "the client was not waited for");
     drop(client);
     stopping.join().unwrap();

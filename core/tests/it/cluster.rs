@@ -112,7 +112,8 @@ async fn agrees_on_sled_loses_the_leader_and_restarts() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// Single-threaded, so that batching does not depend on how fast the callers are spawned.
+#[tokio::test]
 async fn many_callers_share_entries() {
     let network = MemoryNetwork::default();
     let cores = start_three(&network).await;

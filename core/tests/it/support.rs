@@ -35,6 +35,9 @@ pub(crate) fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 pub(crate) fn config(id: u64, incarnation: u64) -> CoreConfig {
     let slot = u32::try_from(id - 1).unwrap();
     let mut config = CoreConfig::new(node(id), Incarnation::new(incarnation), slot);
+    config.hash_seed = id;
+    // Election timeouts scale with this: a scheduling stall must not depose the leader.
+    config.heartbeat = Duration::from_millis(250);
     config.propose_deadline = PATIENCE;
     config.read_deadline = PATIENCE;
     config.membership_deadline = PATIENCE;

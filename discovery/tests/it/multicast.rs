@@ -2,10 +2,9 @@
 //! `node/tests/it/together`.
 
 use std::net::{Ipv4Addr, UdpSocket};
-use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_discovery::{Mcast, McastConfig, Own, Strategy};
+use quorate_discovery::{Findings, Mcast, McastConfig, Own, Strategy};
 use quorate_faults::ports::free_port;
 use quorate_model::node_name::NodeName;
 
@@ -20,17 +19,31 @@ fn config(ports: &[u16]) -> McastConfig {
     }
 }
 
+/// Runs one search while `core` announces itself.
+async fn search(core: &Mcast, searcher: &Mcast) -> Findings {
+    tokio::select! {
+        // The first poll of `announce` binds its socket.
+        biased;
+        () = core.announce() => panic!("the announcer stopped"),
+        found = searcher.find() => found.unwrap(),
+    }
+}
+
+/// A search listens for a fixed time, so a busy machine may need several.
+async fn wait_until_found(config: McastConfig) {
+    let found = async { while !finds(config.clone(), config.clone()).await {} };
+    tokio::time::timeout(Duration::from_secs(30), found)
+        .await
+        .expect("the core was not found");
+}
+
 /// Whether a core with the one configuration is found with the other.
 async fn finds(core: McastConfig, searcher: McastConfig) -> bool {
     let own = Own {
         name: NodeName::new("core1@127.0.0.1").unwrap(),
         address: "127.0.0.1:4370".to_owned(),
     };
-    let core = Arc::new(Mcast::new(core, Some(own)));
-    let announced = tokio::spawn(async move { core.announce().await });
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    let found = Mcast::new(searcher, None).find().await.unwrap();
-    announced.abort();
+    let found = search(&Mcast::new(core, Some(own)), &Mcast::new(searcher, None)).await;
     assert_eq!(found.remark.is_some(), found.places.is_empty());
     found.places == ["127.0.0.1:4370"]
 }
@@ -39,7 +52,7 @@ async fn finds(core: McastConfig, searcher: McastConfig) -> bool {
 async fn cores_are_found_by_those_who_have_the_same() {
     let port = free_port();
     let same = || config(&[port]);
-    assert!(finds(same(), same()).await);
+    wait_until_found(same()).await;
     let mut other = same();
     other.secret[0] = 1;
     assert!(!finds(same(), other).await);
@@ -53,16 +66,13 @@ async fn cores_are_found_by_those_who_have_the_same() {
 async fn a_port_that_is_taken_is_passed_over() {
     let ports = [free_port(), free_port()];
     let taken = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, ports[0])).unwrap();
-    assert!(finds(config(&ports), config(&ports)).await);
+    wait_until_found(config(&ports)).await;
     let own = Own {
         name: NodeName::new("core1@127.0.0.1").unwrap(),
         address: "127.0.0.1:4370".to_owned(),
     };
-    let core = Arc::new(Mcast::new(config(&ports[..1]), Some(own)));
-    let announcer = Arc::clone(&core);
-    let announced = tokio::spawn(async move { announcer.announce().await });
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    let remark = core.find().await.unwrap().remark.unwrap();
+    let core = Mcast::new(config(&ports[..1]), Some(own));
+    let remark = search(&core, &core).await.remark.unwrap();
     assert!(
         remark
             .what
@@ -70,7 +80,6 @@ async fn a_port_that_is_taken_is_passed_over() {
         "{remark}"
     );
     assert!(remark.hint.unwrap().contains("cluster.mcast.ports"));
-    announced.abort();
     drop(taken);
 }
 

@@ -28,16 +28,14 @@ fn sigkill_on_an_old_database_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut random = Random(23);
     for path in DATABASES.map(|name| directory.path().join(name)) {
-        let mut acknowledged = Acknowledged::default();
+        // Enough entries for a snapshot, however little the timed rounds write.
+        let mut acknowledged = Writer::start(&path, Some(200), &[]).wait();
+        assert!(acknowledged.done, "{acknowledged:?}");
         for round in 0..ROUNDS {
             let more = kill_after_first(&path, random.below(250));
             acknowledged = more.after(&acknowledged);
             expect(&path, round, &acknowledged);
         }
-        assert!(
-            acknowledged.end > 100,
-            "the test hardly wrote: {acknowledged:?}"
-        );
     }
 }
 

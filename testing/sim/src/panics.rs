@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn a_task_that_panics_is_told_and_the_rest_goes_on() {
         let told = catching(|| {
-            let mut sim = turmoil::Builder::new().build();
+            let mut sim = turmoil::Builder::new().rng_seed(1).build();
             sim.client("node", async {
                 let broken = std::future::poll_fn(|_| poll(|| -> Poll<()> { panic!("planted") }));
                 tokio::spawn(broken);

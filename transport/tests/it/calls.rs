@@ -3,14 +3,15 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_faults::ports::free_port;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::member::Roles;
-use quorate_transport::{LinkError, Service, TransportConfig};
+use quorate_transport::{LinkError, Service};
 
-use crate::support::{Blueprint, SECOND, authority, name};
+use crate::support::{Blueprint, PATIENCE, SECOND, authority, name, test_config};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_goes_both_ways_over_a_connection_that_one_side_made() {
@@ -45,7 +46,7 @@ async fn messages_of_any_size_and_many_at_once() {
         let request = Bytes::from(request);
         let call = one
             .transport
-            .call(two.id, Service::Raft, request.clone(), 10 * SECOND);
+            .call(two.id, Service::Raft, request.clone(), PATIENCE);
         let answer = call.await.unwrap();
         assert!(size == 0 || answer == request, "{size}");
     }
@@ -56,7 +57,7 @@ async fn messages_of_any_size_and_many_at_once() {
         async move {
             let call = one
                 .transport
-                .call(to, Service::Raft, request.clone(), 10 * SECOND);
+                .call(to, Service::Raft, request.clone(), PATIENCE);
             assert_eq!(call.await.unwrap(), request);
         }
     });
@@ -80,10 +81,17 @@ async fn a_restarted_node_is_reached_again_at_its_old_and_at_its_new_address() {
     let (address, key) = (two.address.clone(), two.key.clone());
     two.transport.shutdown(SECOND).await;
     drop(two);
-    let error = one
-        .transport
-        .call(NodeId::new(2), Service::Raft, Bytes::new(), SECOND)
-        .await;
+    let deadline = Instant::now() + PATIENCE;
+    let error = loop {
+        let call = one
+            .transport
+            .call(NodeId::new(2), Service::Raft, Bytes::new(), SECOND);
+        match call.await {
+            // The close has not arrived yet.
+            Err(LinkError::Timeout { .. }) if Instant::now() < deadline => {}
+            result => break result,
+        }
+    };
     assert!(
         matches!(error, Err(LinkError::Unreachable { .. })),
         "{error:?}"
@@ -93,8 +101,9 @@ async fn a_restarted_node_is_reached_again_at_its_old_and_at_its_new_address() {
         // The endpoint lets go of its socket a moment after its last task.
         match UdpSocket::bind(&address) {
             Ok(socket) => break socket,
-            Err(_) => tokio::time::sleep(SECOND / 100).await,
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
+        tokio::time::sleep(SECOND / 100).await;
     };
     let two = Blueprint {
         incarnation: 2,
@@ -104,7 +113,8 @@ async fn a_restarted_node_is_reached_again_at_its_old_and_at_its_new_address() {
     }
     .start();
     // Between two attempts a call is told why the last one failed.
-    while one.call(&two, Service::Raft, 1).await.is_err() {
+    while let Err(error) = one.call(&two, Service::Raft, 1).await {
+        assert!(Instant::now() < deadline, "{error}");
         tokio::time::sleep(SECOND / 20).await;
     }
     two.transport.shutdown(SECOND).await;
@@ -129,7 +139,7 @@ async fn a_restarted_node_is_reached_again_at_its_old_and_at_its_new_address() {
 async fn a_test_can_put_a_proxy_in_between_and_addresses_are_tried_in_turn() {
     let authority = authority(1);
     let two = Blueprint::new(2, &authority).start();
-    let mut config = TransportConfig::default();
+    let mut config = test_config();
     config.dial.insert(name(2), two.address.clone());
     let one = Blueprint {
         config,
@@ -220,7 +230,7 @@ fn relay(to: &str) -> (String, Arc<AtomicBool>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_does_not_wait_for_a_connection_that_fell_silent() {
     let authority = authority(1);
-    let mut config = TransportConfig::default();
+    let mut config = test_config();
     config.timing.idle = 600 * SECOND;
     let one = Blueprint {
         config: config.clone(),

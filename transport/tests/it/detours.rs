@@ -14,7 +14,7 @@ use quorate_transport::{
 };
 use tokio::sync::mpsc;
 
-use crate::support::{Blueprint, SECOND, authority};
+use crate::support::{Blueprint, PATIENCE, SECOND, authority};
 
 /// A core: carries whatever comes.
 #[derive(Default)]
@@ -74,7 +74,7 @@ impl Serve for Host {
 }
 
 async fn is_lost(flow: &FlowSender) {
-    tokio::time::timeout(10 * SECOND, flow.lost())
+    tokio::time::timeout(PATIENCE, flow.lost())
         .await
         .expect("the flow ends");
 }
@@ -105,7 +105,7 @@ async fn what_comes_by_way_of_a_core_is_as_if_it_had_come_directly() {
     one.knows(&core);
     core.knows(&one);
     core.knows(&two);
-    let detour = one.transport.open_detour(core.id, two.id, 3 * SECOND);
+    let detour = one.transport.open_detour(core.id, two.id, PATIENCE);
     let mut flow = detour.await.unwrap();
     let frames: Vec<Bytes> = (0..50_u8).map(|number| vec![number; 100].into()).collect();
     flow.send(&frames[..20]).await.unwrap();
@@ -120,9 +120,7 @@ async fn what_comes_by_way_of_a_core_is_as_if_it_had_come_directly() {
     // Nobody has to find out by himself that the other half is gone.
     two.transport.shutdown(SECOND).await;
     is_lost(&flow).await;
-    let nowhere = one
-        .transport
-        .open_detour(core.id, NodeId::new(9), 3 * SECOND);
+    let nowhere = one.transport.open_detour(core.id, NodeId::new(9), PATIENCE);
     is_lost(&nowhere.await.unwrap()).await;
 }
 
@@ -141,9 +139,7 @@ async fn a_replicant_is_not_believed_whose_messages_it_has() {
     };
     let two = two.start();
     one.knows(&two);
-    let opened = one
-        .transport
-        .open_flow(two.id, Service::Carried, 3 * SECOND);
+    let opened = one.transport.open_flow(two.id, Service::Carried, PATIENCE);
     let mut flow = opened.await.unwrap();
     let _ = flow.send(&[vec![1; 16].into(), vec![2].into()]).await;
     is_lost(&flow).await;

@@ -13,7 +13,7 @@ use quorate_transport::{
 };
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::support::{Blueprint, Node, SECOND, authority};
+use crate::support::{Blueprint, Node, PATIENCE, SECOND, authority};
 
 /// Hands on what arrives, while it is allowed to read.
 struct Reader {
@@ -95,12 +95,12 @@ impl Pair {
         let opened = self
             .one
             .transport
-            .open_flow(self.two.id, Service::Raft, 3 * SECOND);
+            .open_flow(self.two.id, Service::Raft, PATIENCE);
         opened.await.unwrap()
     }
 
     async fn next(&mut self) -> Event {
-        let next = tokio::time::timeout(10 * SECOND, self.read.recv());
+        let next = tokio::time::timeout(PATIENCE, self.read.recv());
         next.await.unwrap().unwrap()
     }
 }
@@ -163,7 +163,9 @@ async fn a_receiver_that_does_not_read_holds_the_sender_up() {
     let body = Bytes::from(vec![b'.'; 1 << 20]);
     let mut sent = 0;
     let held_up = loop {
-        match tokio::time::timeout(SECOND, flow.send(std::slice::from_ref(&body))).await {
+        // The first frame always fits the window.
+        let wait = if sent == 0 { PATIENCE } else { SECOND };
+        match tokio::time::timeout(wait, flow.send(std::slice::from_ref(&body))).await {
             Ok(written) => written.unwrap(),
             Err(_) => break sent,
         }
@@ -195,7 +197,7 @@ async fn who_expects_no_flow_says_so() {
     let flow = pair
         .two
         .transport
-        .open_flow(pair.one.id, Service::Control, 3 * SECOND);
+        .open_flow(pair.one.id, Service::Control, PATIENCE);
     let error = send_until_it_fails(flow.await.unwrap()).await;
     assert!(error.contains("stopped"), "{error}");
 }
@@ -239,7 +241,7 @@ async fn a_replicant_opens_no_flow_of_raft() {
     replicant.knows(&core);
     let flow = replicant
         .transport
-        .open_flow(core.id, Service::Raft, 3 * SECOND);
+        .open_flow(core.id, Service::Raft, PATIENCE);
     let error = send_until_it_fails(flow.await.unwrap()).await;
     assert!(error.contains("not open to this node"), "{error}");
 }

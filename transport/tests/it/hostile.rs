@@ -6,12 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_transport::{
-    Caller, Environment, Serve, Service, TransportConfig, Trust, Visit, VisitError,
-};
+use quorate_transport::{Caller, Environment, Serve, Service, Trust, Visit, VisitError};
 use tokio::sync::Notify;
 
-use crate::support::{Blueprint, Node, SECOND, authority};
+use crate::support::{Blueprint, Node, PATIENCE, SECOND, authority, test_config};
 
 /// Two nodes that talk while something is done to the first.
 struct Pair {
@@ -42,7 +40,7 @@ async fn visit(node: &Node) -> Result<Visit, VisitError> {
     let environment = Environment::system(1);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let socket = environment.runtime.wrap_udp_socket(socket).unwrap();
-    let config = TransportConfig::default();
+    let config = test_config();
     let addresses = [node.address.clone()];
     Visit::begin(&environment, &config, socket, &addresses, Trust::ProofLater).await
 }
@@ -81,11 +79,11 @@ async fn a_flood_of_handshakes_does_not_shut_the_door_to_members() {
 async fn strangers_who_ask_nothing_make_room_for_one_who_does() {
     let pair = Pair::start();
     let mut silent = Vec::new();
-    for _ in 0..2 * TransportConfig::default().limits.visits {
+    for _ in 0..2 * test_config().limits.visits {
         silent.push(pair.visit().await.unwrap());
     }
     let visit = pair.visit().await.unwrap();
-    let answer = visit.ask(Bytes::from_static(b"?"), 5 * SECOND).await;
+    let answer = visit.ask(Bytes::from_static(b"?"), PATIENCE).await;
     assert_eq!(answer.unwrap(), "a stranger Admission 1");
     drop(silent);
 }
@@ -94,7 +92,7 @@ async fn strangers_who_ask_nothing_make_room_for_one_who_does() {
 async fn a_stranger_who_goes_on_asking_is_sent_away() {
     let pair = Pair::start();
     let visit = pair.visit().await.unwrap();
-    let ask = || visit.ask(Bytes::from_static(b"?"), 5 * SECOND);
+    let ask = || visit.ask(Bytes::from_static(b"?"), PATIENCE);
     for _ in 0..4 {
         assert_eq!(ask().await.unwrap(), "a stranger Admission 1");
     }
@@ -108,14 +106,17 @@ async fn a_stranger_who_goes_on_asking_is_sent_away() {
 
 /// Never answers, and tells when nobody waits for the answer any more.
 struct Ponders {
+    started: Arc<Notify>,
     given_up: Arc<Notify>,
 }
 
 impl Serve for Ponders {
     fn serve(&self, _: Caller, _: Service, _: Bytes) -> BoxFuture<'static, Bytes> {
+        let started = Arc::clone(&self.started);
         let until_dropped = Arc::clone(&self.given_up);
         async move {
             let _told = TellsWhenDropped(until_dropped);
+            started.notify_one();
             std::future::pending().await
         }
         .boxed()
@@ -133,18 +134,25 @@ impl Drop for TellsWhenDropped {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_stranger_asked_ends_with_its_visit() {
     let (authority, given_up) = (authority(1), Arc::<Notify>::default());
+    let started = Arc::<Notify>::default();
     let node = Blueprint {
         serve: Arc::new(Ponders {
+            started: Arc::clone(&started),
             given_up: Arc::clone(&given_up),
         }),
         ..Blueprint::new(1, &authority)
     };
     let node = node.start();
     let visit = visit(&node).await.unwrap();
+    tokio::select! {
+        () = started.notified() => {}
+        result = visit.ask(Bytes::from_static(b"?"), PATIENCE) => panic!("{result:?}"),
+    }
     let unanswered = visit.ask(Bytes::from_static(b"?"), SECOND / 5).await;
     assert!(matches!(unanswered, Err(VisitError::Timeout { .. })));
     drop(visit);
-    tokio::time::timeout(5 * SECOND, given_up.notified())
+    // Below the 30 s after which the server ends every visit.
+    tokio::time::timeout(20 * SECOND, given_up.notified())
         .await
         .expect("the question goes on");
 }

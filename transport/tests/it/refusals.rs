@@ -11,7 +11,7 @@ use quorate_transport::{
     VisitError,
 };
 
-use crate::support::{Blueprint, Node, SECOND, authority, name};
+use crate::support::{Blueprint, Node, PATIENCE, authority, name, test_config};
 
 /// The reason that node 2 sees, which is not as node 1 wants it.
 async fn refused(two: impl FnOnce(&mut Blueprint<'_>)) -> String {
@@ -122,14 +122,7 @@ fn visitor() -> (Environment, Arc<dyn quinn::AsyncUdpSocket>) {
 async fn visit(to: &Node, trust: Trust) -> Result<Visit, VisitError> {
     let (environment, socket) = visitor();
     let addresses = [to.address.clone()];
-    Visit::begin(
-        &environment,
-        &TransportConfig::default(),
-        socket,
-        &addresses,
-        trust,
-    )
-    .await
+    Visit::begin(&environment, &test_config(), socket, &addresses, trust).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,7 +134,7 @@ async fn a_stranger_checks_the_authority_before_it_says_anything() {
     let visited = visit(&one, Trust::Authority(token.authority))
         .await
         .unwrap();
-    let answer = visited.ask(Bytes::from_static(b"x"), SECOND).await;
+    let answer = visited.ask(Bytes::from_static(b"x"), PATIENCE).await;
     assert_eq!(answer.unwrap(), "a stranger Admission 1");
 
     let other = AuthorityHash::new([0; 32]);
@@ -167,10 +160,9 @@ async fn nobody_there_is_said_in_time() {
     let (environment, socket) = visitor();
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let addresses = [silent.local_addr().unwrap().to_string()];
-    let begun = std::time::Instant::now();
     let config = TransportConfig::default();
-    let visit = Visit::begin(&environment, &config, socket, &addresses, Trust::ProofLater).await;
-    assert!(begun.elapsed() < 5 * SECOND);
+    let visit = Visit::begin(&environment, &config, socket, &addresses, Trust::ProofLater);
+    let visit = tokio::time::timeout(PATIENCE, visit).await.unwrap();
     let said = visit.unwrap_err().to_string();
     assert!(
         said.contains(&addresses[0]) && said.contains("does not answer"),

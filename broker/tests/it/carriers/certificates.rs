@@ -9,7 +9,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use rustls::version::{TLS12, TLS13};
 
-use crate::support::{Authority, Client, TestBroker, Way, connect, listener, over_tls};
+use crate::support::{Authority, Client, TestBroker, Way, connect, listener, over_tls, wait_until};
 
 fn serving(tls: TlsConfig) -> TestBroker {
     TestBroker::on(vec![listener(carrier(tls))])
@@ -163,7 +163,5 @@ fn a_client_that_goes_without_a_word_is_gone() {
             .connections
             .load(std::sync::atomic::Ordering::Relaxed)
     };
-    while connections() > 0 {
-        std::thread::yield_now();
-    }
+    wait_until(|| connections() == 0);
 }

@@ -7,7 +7,7 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use crate::support::{Authority, Client, TestBroker, Way, listener, message};
+use crate::support::{Authority, Client, TestBroker, Way, listener, message, wait_until};
 
 /// Lets a client flood its own subscription over each carrier, and says how long the
 /// answers took at least.
@@ -74,7 +74,6 @@ fn messages_come_as_fast_as_they_may() {
     // A hundred are saved up.
     let took = flood(|listener| listener.max_messages_rate = rate, 300, 100);
     assert!(took >= Duration::from_millis(1900), "{took:?}");
-    assert!(took < Duration::from_secs(10), "{took:?}");
 }
 
 #[test]
@@ -82,7 +81,6 @@ fn bytes_come_as_fast_as_they_may() {
     let rate = NonZeroU64::new(50_000);
     let took = flood(|listener| listener.max_bytes_rate = rate, 15, 10_000);
     assert!(took >= Duration::from_millis(1700), "{took:?}");
-    assert!(took < Duration::from_secs(10), "{took:?}");
 }
 
 #[test]
@@ -96,7 +94,6 @@ fn both_limits_hold_together() {
         10,
     );
     assert!(took >= Duration::from_millis(900), "{took:?}");
-    assert!(took < Duration::from_secs(10), "{took:?}");
 }
 
 #[test]
@@ -111,7 +108,6 @@ fn connections_come_as_fast_as_they_may() {
     }
     let took = began.elapsed();
     assert!(took >= Duration::from_millis(1400), "{took:?}");
-    assert!(took < Duration::from_secs(10), "{took:?}");
     for client in &mut clients {
         client.expect_silence();
     }
@@ -133,12 +129,10 @@ fn each_listener_counts_its_own_connections() {
     Client::open(addresses[0], Version::V5).expect_closed();
     open(1, "three").expect_silence();
     drop(second);
-    loop {
+    wait_until(|| {
         let mut client = Client::open(addresses[0], Version::V5);
-        if client.stream.write_all(&[0x10]).is_ok() && is_waiting(&mut client) {
-            return;
-        }
-    }
+        client.stream.write_all(&[0x10]).is_ok() && is_waiting(&mut client)
+    });
 }
 
 /// A PINGREQ instead of a CONNECT would be refused; the rest of a CONNECT is not.

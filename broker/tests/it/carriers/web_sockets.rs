@@ -181,7 +181,7 @@ fn pings_of_the_web_socket_do_not_keep_a_silent_client() {
     hello.keep_alive_s = 1;
     web_socket.send(true, Opcode::Binary, &bytes(&[Packet::Connect(hello)]));
     web_socket.receive().unwrap();
-    for _ in 0..20 {
+    for _ in 0..100 {
         std::thread::sleep(std::time::Duration::from_millis(200));
         web_socket.send(true, Opcode::Ping, b"still here");
         if let Some((Opcode::Binary, payload)) = web_socket.receive() {

@@ -1,7 +1,7 @@
 //! Messages that are valid for a while.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, Publish};
@@ -9,7 +9,7 @@ use quorate_mqtt::version::Version;
 
 use super::bytes::{PUBCOMP, PUBREC, PUBREL, acknowledgement};
 use super::connect::lasting;
-use crate::support::{TestBroker, message};
+use crate::support::{SHORT_TIMEOUT, SHORT_TIMEOUT_S, TestBroker, message};
 
 conformance! {
     what_has_expired_is_not_delivered: v5 ["3.3.2-5"];
@@ -65,10 +65,13 @@ fn what_is_left_of_the_expiry_goes_with_the_message() {
     let connect = lasting(Version::V5, "away", false);
     let mut away = broker.connect(&connect);
     away.subscribe_to("t", QoS::AtLeastOnce);
+    let start = Instant::now();
+    // Upper bound on the time that a message has spent in the broker, allowing for rounding.
+    let max_wait_s = || u32::try_from(start.elapsed().as_secs()).unwrap() + 2;
     // What does not wait loses nothing, and without an expiry there is none.
     publisher.publish(&expiring("t", QoS::AtLeastOnce, b"at once", 100));
     let received = away.take_message("t", b"at once");
-    assert!((99..=100).contains(&received.publish().properties.expiry_s.unwrap()));
+    assert!((100 - max_wait_s()..=100).contains(&received.publish().properties.expiry_s.unwrap()));
     publisher.publish(&message("t", QoS::AtLeastOnce, b"for ever"));
     let received = away.take_message("t", b"for ever");
     assert_eq!(received.publish().properties.expiry_s, None);
@@ -82,14 +85,14 @@ fn what_is_left_of_the_expiry_goes_with_the_message() {
     let mut away = broker.connect(&connect);
     let received = away.take_message("t", b"waits");
     let left = received.publish().properties.expiry_s.unwrap();
-    assert!((90..=98).contains(&left), "{left}");
+    assert!((100 - max_wait_s()..=98).contains(&left), "{left}");
     let received = away.take_message("t", b"waits long");
     let left = u32::MAX - received.publish().properties.expiry_s.unwrap();
-    assert!((2..=10).contains(&left), "{left}");
+    assert!((2..=max_wait_s()).contains(&left), "{left}");
     away.subscribe_to("kept", QoS::AtLeastOnce);
     let received = away.take_message("kept", b"waits");
     let left = received.publish().properties.expiry_s.unwrap();
-    assert!((90..=98).contains(&left), "{left}");
+    assert!((100 - max_wait_s()..=98).contains(&left), "{left}");
 }
 
 fn a_message_that_was_sent_does_not_expire() {
@@ -99,7 +102,7 @@ fn a_message_that_was_sent_does_not_expire() {
     client.subscribe_to("t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     for payload in [b"released", b"received"] {
-        publisher.publish(&expiring("t", QoS::ExactlyOnce, payload, 1));
+        publisher.publish(&expiring("t", QoS::ExactlyOnce, payload, SHORT_TIMEOUT_S));
     }
     let released = client.expect_message("t", b"released");
     let released = released.publish().packet_id.unwrap().get();
@@ -108,7 +111,7 @@ fn a_message_that_was_sent_does_not_expire() {
     client.send_bytes(&acknowledgement(PUBREC, released));
     assert_eq!(client.receive().first, PUBREL);
     client.vanish();
-    sleep(Duration::from_millis(1_200));
+    sleep(SHORT_TIMEOUT + Duration::from_millis(500));
     let mut client = broker.connect(&connect);
     let again = client.receive();
     assert_eq!(

@@ -10,7 +10,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use super::connect::lasting;
-use crate::support::{Client, TestBroker, VERSIONS, message};
+use crate::support::{Client, SHORT_TIMEOUT, SHORT_TIMEOUT_S, TestBroker, VERSIONS, message};
 
 conformance! {
     a_session_with_an_expiry_outlives_its_connection: v5 ["3.1.2-23"], v3 ["4.1.0-1", "3.1.2-4"];
@@ -81,17 +81,19 @@ fn watch_ends(broker: &TestBroker) -> Client {
     watcher
 }
 
-fn expect_end_after_a_second(watcher: &mut Client, since: Instant) {
+fn expect_session_expiry(watcher: &mut Client, since: Instant) {
     watcher.expect_message("over", b"x");
     let lasted = since.elapsed();
-    assert!(lasted >= Duration::from_millis(990), "after {lasted:?}");
-    assert!(lasted < Duration::from_secs(5), "after {lasted:?}");
+    assert!(
+        lasted >= SHORT_TIMEOUT - Duration::from_millis(10),
+        "after {lasted:?}"
+    );
 }
 
 fn a_session_ends_when_its_expiry_has_passed() {
     let broker = TestBroker::start();
     let mut watcher = watch_ends(&broker);
-    let connect = with_far_will(expiring("brief", 1));
+    let connect = with_far_will(expiring("brief", SHORT_TIMEOUT_S));
     let mut client = broker.connect(&connect);
     client.subscribe_to("t", QoS::AtLeastOnce);
     client.vanish();
@@ -99,7 +101,7 @@ fn a_session_ends_when_its_expiry_has_passed() {
     assert_eq!(client.connect(&connect).body[0], 1);
     let since = Instant::now();
     client.vanish();
-    expect_end_after_a_second(&mut watcher, since);
+    expect_session_expiry(&mut watcher, since);
     let mut client = broker.socket(Version::V5);
     assert_eq!(client.connect(&connect).body[0], 0);
     let mut publisher = broker.client(Version::V5, "publisher");
@@ -127,20 +129,20 @@ fn a_session_without_an_expiry_ends_with_its_connection() {
 
 fn a_session_does_not_expire_while_it_is_connected() {
     let broker = TestBroker::with(Limits {
-        session_expiry_v3_s: 1,
+        session_expiry_v3_s: SHORT_TIMEOUT_S,
         ..Limits::default()
     });
     let mut clients = VERSIONS.map(|version| {
         let id = version.to_string();
         let mut connect = lasting(version, &id, false);
-        connect.session_expiry_s = version.is_5().then_some(1);
+        connect.session_expiry_s = version.is_5().then_some(SHORT_TIMEOUT_S);
         let mut client = broker.connect(&connect);
         client.subscribe_to("t", QoS::AtLeastOnce);
         // Back before it expires: what began to count does not go on.
         client.vanish();
         broker.connect(&connect)
     });
-    sleep(Duration::from_millis(1_500));
+    sleep(SHORT_TIMEOUT + Duration::from_millis(500));
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
     for client in &mut clients {
@@ -166,9 +168,8 @@ fn a_goodbye_can_change_the_expiry() {
     goodbye(&connect, 300);
     assert!(is_resumed(&broker, &connect));
     let since = Instant::now();
-    goodbye(&with_far_will(expiring("client", 60)), 1);
-    watcher.expect_silence();
-    expect_end_after_a_second(&mut watcher, since);
+    goodbye(&with_far_will(expiring("client", 60)), SHORT_TIMEOUT_S);
+    expect_session_expiry(&mut watcher, since);
     assert!(!is_resumed(&broker, &connect));
 }
 

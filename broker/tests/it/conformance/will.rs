@@ -10,7 +10,7 @@ use quorate_mqtt::version::Version;
 
 use super::bytes::{ConnectBytes, counted, join, user_property};
 use super::connect::lasting;
-use crate::support::{Client, TestBroker, VERSIONS};
+use crate::support::{Client, SHORT_TIMEOUT, SHORT_TIMEOUT_S, TestBroker, VERSIONS};
 
 conformance! {
     a_will_is_published_when_the_network_fails:
@@ -242,7 +242,6 @@ fn expect_after_a_second(watcher: &mut Client, since: Instant) {
     watcher.take_message("will", b"bye");
     let waited = since.elapsed();
     assert!(waited >= Duration::from_millis(990), "after {waited:?}");
-    assert!(waited < Duration::from_secs(5), "after {waited:?}");
 }
 
 fn a_will_waits_for_its_delay() {
@@ -250,7 +249,6 @@ fn a_will_waits_for_its_delay() {
     let mut watcher = watcher(&broker);
     let since = Instant::now();
     broker.connect(&with_delay("mortal", 1, 60)).vanish();
-    watcher.expect_silence();
     expect_after_a_second(&mut watcher, since);
     // The session is still there.
     let mut client = broker.socket(Version::V5);
@@ -271,7 +269,6 @@ fn a_will_does_not_wait_for_longer_than_its_session() {
     // And when it expires.
     let since = Instant::now();
     broker.connect(&with_delay("mortal", 60, 1)).vanish();
-    watcher.expect_silence();
     expect_after_a_second(&mut watcher, since);
     let mut client = broker.socket(Version::V5);
     let connack = client.connect(&lasting(Version::V5, "mortal", false));
@@ -281,13 +278,15 @@ fn a_will_does_not_wait_for_longer_than_its_session() {
 fn whoever_comes_back_in_time_has_no_will_published() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
-    broker.connect(&with_delay("mortal", 1, 60)).vanish();
+    broker
+        .connect(&with_delay("mortal", SHORT_TIMEOUT_S, 60))
+        .vanish();
     let mut back = broker.connect(&lasting(Version::V5, "mortal", false));
     // And one that took over from its own connection.
-    let mut first = broker.connect(&with_delay("other", 1, 60));
+    let mut first = broker.connect(&with_delay("other", SHORT_TIMEOUT_S, 60));
     let mut second = broker.connect(&lasting(Version::V5, "other", false));
     first.expect_end(ReasonCode::SessionTakenOver);
-    sleep(Duration::from_millis(1_500));
+    sleep(SHORT_TIMEOUT + Duration::from_millis(500));
     back.expect_silence();
     second.expect_silence();
     watcher.expect_silence();

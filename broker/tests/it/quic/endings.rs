@@ -1,7 +1,6 @@
 //! How connections and streams end.
 
 use std::io::Read;
-use std::time::Duration;
 
 use quinn::{TransportConfig, VarInt};
 use quorate_model::retained::QoS;
@@ -10,7 +9,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use super::Quic;
-use crate::support::{Client, QuicClient, QuicStream, message};
+use crate::support::{Client, QuicClient, QuicStream, SHORT_TIMEOUT, message, wait_until};
 
 pub(crate) fn will() -> LastWill<'static> {
     LastWill {
@@ -42,9 +41,7 @@ fn watcher(quic: &Quic) -> Client {
 
 fn wait_gone(quic: &Quic) {
     // The watcher stays.
-    while quic.connections() > 1 {
-        std::thread::yield_now();
-    }
+    wait_until(|| quic.connections() <= 1);
 }
 
 #[test]
@@ -57,7 +54,7 @@ fn a_lost_connection_is_a_lost_client() {
     wait_gone(&quic);
     // One that says nothing any more is seen when it has been idle for too long.
     let mut brief = TransportConfig::default();
-    brief.max_idle_timeout(Some(Duration::from_millis(700).try_into().unwrap()));
+    brief.max_idle_timeout(Some(SHORT_TIMEOUT.try_into().unwrap()));
     let (connection, stream, control) = with_will(&quic, brief);
     connection.vanish();
     watcher.expect_message("will", b"gone");

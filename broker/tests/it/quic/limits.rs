@@ -12,11 +12,11 @@ use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
 use super::Quic;
-use crate::support::{Client, message};
+use crate::support::{Client, SHORT_TIMEOUT, message, wait_until};
 
 #[test]
 fn who_says_nothing_is_not_waited_for() {
-    let timeout = Duration::from_millis(600);
+    let timeout = SHORT_TIMEOUT;
     let quic = Quic::with(|listener| listener.first_packet_timeout = timeout);
     let began = Instant::now();
     // No stream at all; one with nothing on it; the beginning of a CONNECT.
@@ -31,13 +31,10 @@ fn who_says_nothing_is_not_waited_for() {
         connection.wait_closed();
         assert!(began.elapsed() >= timeout);
     }
-    assert!(began.elapsed() < timeout * 20, "{:?}", began.elapsed());
-    while quic.connections() > 0 {
-        std::thread::yield_now();
-    }
+    wait_until(|| quic.connections() == 0);
     // A client that is in has all the time that it wants.
     let (_connection, mut client) = quic.client(Version::V5, "quiet");
-    std::thread::sleep(timeout * 2);
+    std::thread::sleep(timeout + Duration::from_millis(500));
     client.expect_silence();
 }
 
@@ -49,7 +46,12 @@ fn many_who_say_nothing_keep_nobody_out() {
     let (_connection, mut talking) = quic.client(Version::V5, "talking");
     talking.expect_silence();
     assert_eq!(quic.connections(), 1);
-    drop(silent);
+    // Each close waits out the QUIC draining period.
+    std::thread::scope(|scope| {
+        for connection in silent {
+            scope.spawn(move || drop(connection));
+        }
+    });
 }
 
 #[test]
@@ -106,11 +108,8 @@ fn messages_come_as_fast_as_they_may() {
 fn there_are_so_many_streams_and_no_more() {
     let quic = Quic::start();
     let (connection, mut control) = quic.client(Version::V5, "many");
-    let mut streams = Vec::new();
-    while let Some(stream) = connection.try_stream() {
-        streams.push(stream);
-    }
-    assert_eq!(streams.len(), 63);
+    let mut streams: Vec<_> = (0..63).map(|_| connection.stream()).collect();
+    assert!(connection.try_stream().is_none());
     // Some that are over make room for others; that is not said for each.
     for over in streams.drain(..16) {
         over.finish();

@@ -15,7 +15,7 @@ mod web_socket;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(crate) use authority::Authority;
 pub(crate) use client::{Client, Received, id, message};
@@ -33,6 +33,23 @@ pub(crate) use way::{PATH, PATIENCE, Way, connect, over_tls, proxy_v1, websocket
 pub(crate) use web_socket::WebSocket;
 
 pub(crate) const VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
+
+/// A broker timeout for tests that wait for it to expire but need a round trip to finish first.
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(SHORT_TIMEOUT_S as u64);
+pub(crate) const SHORT_TIMEOUT_S: u32 = 3;
+
+/// Polls `condition` until it holds. Panics after [`PATIENCE`].
+#[track_caller]
+pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !condition() {
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting for a condition"
+        );
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
 
 pub(crate) struct TestBroker {
     broker: Option<Broker>,

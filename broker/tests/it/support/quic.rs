@@ -64,13 +64,17 @@ impl QuicClient {
     }
 
     pub(crate) fn stream(&self) -> QuicStream {
-        self.try_stream().expect("a stream")
+        self.open_stream(PATIENCE).expect("a stream")
     }
 
     /// None if the broker allows no more.
     pub(crate) fn try_stream(&self) -> Option<QuicStream> {
-        let brief = async { tokio::time::timeout(PATIENCE / 40, self.connection.open_bi()).await };
-        let (send, recv) = self.runtime.block_on(brief).ok()?.unwrap();
+        self.open_stream(PATIENCE / 40)
+    }
+
+    fn open_stream(&self, timeout: Duration) -> Option<QuicStream> {
+        let opening = async { tokio::time::timeout(timeout, self.connection.open_bi()).await };
+        let (send, recv) = self.runtime.block_on(opening).ok()?.unwrap();
         Some(QuicStream {
             send: Arc::new(Mutex::new(send)),
             recv: Arc::new(Mutex::new(recv)),

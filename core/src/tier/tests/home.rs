@@ -250,6 +250,7 @@ impl Home {
             tune: Box::new(|config| CoreConfig {
                 max_log_bytes: None,
                 min_free_disk: Some(100),
+                hash_seed: 7,
                 ..config
             }),
         };

@@ -4,9 +4,8 @@ use quorate_admin::api::{Code, CreateTokenRequest, JoinRequest, Problem, Secret,
 use quorate_admin::{AdminClient, ClientError, Metric};
 use quorate_faults::ports::free_port;
 
-use crate::common::http;
 use crate::common::scripted_node::{ScriptedNode, status};
-use crate::common::{Served, event, token_info, work};
+use crate::common::{Served, event, http, token_info, work};
 
 async fn call_everything(client: &AdminClient) {
     assert_eq!(client.status().await.unwrap(), status());

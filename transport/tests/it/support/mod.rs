@@ -19,6 +19,19 @@ use quorate_transport::{
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
+/// Hang timeout for operations that are expected to complete.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Timeouts long enough that a busy machine is not mistaken for a dead peer.
+pub(crate) fn test_config() -> TransportConfig {
+    let mut config = TransportConfig::default();
+    config.timing.idle = 10 * SECOND;
+    config.timing.dial = 10 * SECOND;
+    config.timing.handshake = 10 * SECOND;
+    config.timing.suspect = 3 * SECOND;
+    config
+}
+
 /// Answers with who asked for what, and how much.
 pub(crate) struct Echo;
 
@@ -81,7 +94,7 @@ impl<'a> Blueprint<'a> {
             incarnation: 1,
             roles: Roles::Core,
             authority,
-            config: TransportConfig::default(),
+            config: test_config(),
             socket: None,
             key: None,
             change_hello: |_| (),
@@ -163,7 +176,7 @@ impl Node {
         let request = Bytes::from(vec![b'.'; bytes]);
         let answer = self
             .transport
-            .call(to.id, service, request, 3 * SECOND)
+            .call(to.id, service, request, PATIENCE)
             .await?;
         Ok(String::from_utf8(answer.to_vec()).unwrap())
     }

@@ -7,6 +7,7 @@ pub(crate) mod scripted_node;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_admin::api::{HistoryEvent, TokenInfo, TokenState, Work, WorkKind};
@@ -105,7 +106,8 @@ impl Served {
     pub(crate) async fn stop(&mut self) {
         self.stops.clear();
         for server in self.servers.drain(..) {
-            server.await.unwrap();
+            let stopped = tokio::time::timeout(Duration::from_secs(60), server).await;
+            stopped.expect("shutdown hangs").unwrap();
         }
     }
 }
