@@ -5,16 +5,16 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_faults::scale;
+
 use crate::common::process::{Acknowledged, Writer};
 use crate::common::verify::verify;
 use crate::common::{DATABASES, Random};
 
-const ROUNDS: u64 = 25;
-
 #[test]
 fn sigkill_on_fresh_databases_loses_nothing() {
     let mut random = Random(17);
-    for round in 0..ROUNDS {
+    for round in 0..scale::rounds(3, 25) {
         let directory = tempfile::tempdir().unwrap();
         for path in DATABASES.map(|name| directory.path().join(name)) {
             let acknowledged = kill_after_first(&path, random.below(60));
@@ -31,7 +31,7 @@ fn sigkill_on_an_old_database_loses_nothing() {
         // Enough entries for a snapshot, however little the timed rounds write.
         let mut acknowledged = Writer::start(&path, Some(200), &[]).wait();
         assert!(acknowledged.done, "{acknowledged:?}");
-        for round in 0..ROUNDS {
+        for round in 0..scale::rounds(3, 25) {
             let more = kill_after_first(&path, random.below(250));
             acknowledged = more.after(&acknowledged);
             expect(&path, round, &acknowledged);
@@ -42,7 +42,7 @@ fn sigkill_on_an_old_database_loses_nothing() {
 #[test]
 fn sigkill_while_opening_loses_nothing() {
     let mut random = Random(43);
-    for round in 0..ROUNDS {
+    for round in 0..scale::rounds(3, 25) {
         let directory = tempfile::tempdir().unwrap();
         for path in DATABASES.map(|name| directory.path().join(name)) {
             kill_after(Writer::start(&path, None, &[]), random.below(40));

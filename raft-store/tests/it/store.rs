@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{RaftLogReader as _, RaftSnapshotBuilder as _, SnapshotMeta, Vote};
+use quorate_faults::scale;
 use quorate_raft_store::{
     Engine, MemoryEngine, Offload, SegmentEngine, SegmentOptions, SledEngine, SnapshotFile,
     StoreConfig, StoreError, Tree, open,
@@ -165,7 +166,7 @@ async fn sled_never_writes_files_of_their_own_for_our_values() {
     opened.machine.write().unwrap().ballast = 4_000_000;
     let mut random = common::Random(41);
     let mut next = 0;
-    for round in 0..60 {
+    for round in 0..scale::rounds(12, 60) {
         let sizes = [
             8_190,
             8 << 10,

@@ -7,7 +7,7 @@ use openraft::testing::{StoreBuilder, Suite};
 use quorate_raft_store::{Engine, MemoryEngine, Offload, StoreConfig, open};
 use tempfile::TempDir;
 
-use crate::common::{ChainMachine, DATABASES, TestLog, TestStates, TestTypes, open_disk};
+use crate::common::{ChainMachine, TestLog, TestStates, TestTypes, open_disk};
 
 /// The engine in a directory of that name.
 struct OnDisk(&'static str);
@@ -53,10 +53,13 @@ impl StoreBuilder<TestTypes, TestLog, TestStates> for InMemory {
 }
 
 #[test]
-fn openraft_accepts_the_store_on_disks() {
-    for database in DATABASES {
-        Suite::test_all(OnDisk(database)).unwrap();
-    }
+fn openraft_accepts_the_store_on_sled() {
+    Suite::test_all(OnDisk("sled")).unwrap();
+}
+
+#[test]
+fn openraft_accepts_the_store_on_segments() {
+    Suite::test_all(OnDisk("segments")).unwrap();
 }
 
 #[test]

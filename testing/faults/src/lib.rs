@@ -9,6 +9,7 @@ pub mod files;
 mod loop_disk;
 pub mod ports;
 mod preload;
+pub mod scale;
 
 pub use self::clock::WrongClock;
 pub use self::disk::FaultyDisk;

@@ -1,5 +1,6 @@
 //! Cores that start for the first time: never two clusters, and one in the end.
 
+use quorate_faults::scale;
 use quorate_model::mutant::{Mutant, Planted};
 use quorate_sim::first_starts::plan::FirstPlan;
 use quorate_sim::first_starts::run;
@@ -9,7 +10,7 @@ const SEEDS: u64 = 10_000;
 #[test]
 fn they_are_one_cluster_whatever_happens_to_them() {
     let (mut released, mut crashed, mut worst) = (0, 0, 0);
-    for seed in 0..SEEDS {
+    for seed in 0..scale::rounds(500, SEEDS) {
         let plan = FirstPlan::new(seed);
         let outcome = run(&plan, Planted::NOTHING);
         assert_eq!(outcome.violation, None, "{plan}");
@@ -18,8 +19,10 @@ fn they_are_one_cluster_whatever_happens_to_them() {
         crashed += outcome.crashed;
         worst = worst.max(outcome.settled_ms.unwrap());
     }
-    assert!(released > 10 && crashed > 10_000, "{released} {crashed}");
-    assert!(worst > 30_000, "{worst}");
+    if scale::is_full() {
+        assert!(released > 10 && crashed > 10_000, "{released} {crashed}");
+        assert!(worst > 30_000, "{worst}");
+    }
 }
 
 #[test]

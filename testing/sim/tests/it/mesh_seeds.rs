@@ -1,6 +1,7 @@
 //! Whole nodes with their brokers and clients: some seeds, and the proof that a seed tells one
 //! story.
 
+use quorate_faults::scale;
 use quorate_model::mutant::Planted;
 use quorate_sim::mesh::plan::MeshPlan;
 use quorate_sim::mesh::reach::MeshReach;
@@ -10,17 +11,20 @@ use quorate_sim::runner;
 fn some_mesh_seeds_keep_every_promise_and_tell_one_story() {
     let mut reach = MeshReach::default();
     let mut traces = Vec::new();
-    runner::run_mesh_seeds(1001..=1004, 2, Planted::NOTHING, |_, outcome| {
+    let seeds = scale::rounds(1, 4);
+    runner::run_mesh_seeds(1001..=1000 + seeds, 2, Planted::NOTHING, |_, outcome| {
         assert_eq!(outcome.violation, None);
         reach += outcome.reach;
         traces.push((outcome.trace, outcome.events));
         true
     });
-    assert_eq!(traces.len(), 4);
+    assert_eq!(traces.len() as u64, seeds);
     let again = runner::run_mesh(&MeshPlan::new(1001), Planted::NOTHING, false);
     assert_eq!((again.trace, again.events), traces[0]);
-    assert!(reach.acknowledged > 200, "{reach}");
-    assert!(reach.taken_over > 5, "{reach}");
+    if scale::is_full() {
+        assert!(reach.acknowledged > 200, "{reach}");
+        assert!(reach.taken_over > 5, "{reach}");
+    }
 }
 
 /// The first: replicants had connections to cores that had begun anew, and waited for answers.

@@ -10,6 +10,7 @@
 use quorate_model::mutant::{Mutant, Planted};
 use quorate_sim::oracle::{NOTHING_PANICS, Violation};
 use quorate_sim::runner;
+use quorate_sim::tier::plan::TierPlan;
 
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=100;
 /// The test threads are jobs enough.
@@ -98,4 +99,24 @@ fn claiming_without_comparing_is_found() {
 #[ignore = "takes minutes: run by .ci/full"]
 fn snapshots_off_by_one_are_found() {
     assert_found(Mutant::SnapshotOffByOne);
+}
+
+/// What a core promises is what keeps two clusters apart. Few seeds show it: two have to begin at once,
+/// and neither may see the other.
+#[test]
+#[ignore = "takes minutes: run by .ci/full"]
+fn cores_that_promise_to_everybody_form_two_clusters() {
+    let plan = |seed| TierPlan {
+        planted: Planted::new(Mutant::PromisesToAll),
+        ..TierPlan::first_start(seed)
+    };
+    let mut found = None;
+    runner::run_tier_seeds(420..=1_000, 2, plan, |seed, outcome| {
+        found = outcome.violation.map(|violation| (seed, violation));
+        found.is_none()
+    });
+    let (seed, violation) = found.unwrap();
+    assert_eq!(violation.invariant, "first starts make one cluster");
+    let control = runner::run_tier(&TierPlan::first_start(seed), false);
+    assert_eq!(control.violation, None);
 }

@@ -3,16 +3,18 @@
 
 use std::path::Path;
 
+use quorate_faults::scale;
 use quorate_model::mutant::Planted;
 use quorate_sim::reach::Reach;
 use quorate_sim::schedule::Plan;
 use quorate_sim::{plan_text, runner};
 
 #[test]
-fn sixty_seeds_keep_every_promise_and_reach_what_hurts() {
+fn raft_seeds_hold_invariants_and_cover_faults() {
+    let seeds = scale::rounds(4, 60);
     let mut runs = 0;
     let mut reach = Reach::default();
-    runner::run_seeds(1001..=1060, 2, Planted::NOTHING, |seed, outcome| {
+    runner::run_seeds(1001..=1000 + seeds, 2, Planted::NOTHING, |seed, outcome| {
         assert_eq!(outcome.violation, None, "seed {seed}: {}", Plan::new(seed));
         assert!(
             outcome.answered > 100,
@@ -23,8 +25,10 @@ fn sixty_seeds_keep_every_promise_and_reach_what_hurts() {
         reach += outcome.reach;
         true
     });
-    assert_eq!(runs, 60);
-    assert_reached_enough(&reach);
+    assert_eq!(runs, seeds);
+    if scale::is_full() {
+        assert_reached_enough(&reach);
+    }
 }
 
 /// About half of what these seeds reached when this was written.
@@ -63,7 +67,7 @@ fn plans_that_failed_once_pass() {
 
 #[test]
 fn a_seed_tells_one_story() {
-    for seed in 1..=5 {
+    for seed in 1..=scale::rounds(1, 5) {
         let one = runner::run_seed(seed, Planted::NOTHING);
         let other = std::thread::spawn(move || runner::run_seed(seed, Planted::NOTHING));
         let other = other.join().expect("the second run ends");
