@@ -1,11 +1,8 @@
 //! `quorate client`, `route` and `ban` against a scripted node.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-
-use common::Served;
 use quorate_admin::api::ClientPage;
+
+use crate::common::Served;
 
 #[tokio::test]
 async fn clients_as_a_table_and_as_json() {

@@ -1,10 +1,5 @@
 //! What a cluster and its nodes say of their clients.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-mod support;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
@@ -12,10 +7,11 @@ use std::path::Path;
 use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
-use support::cluster::Cluster;
-use support::node::Node;
-use support::ports::free_port;
-use support::wait::{PATIENCE, until};
+
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::ports::free_port;
+use crate::support::wait::{PATIENCE, until};
 
 fn client(port: u16, id: &str) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();

@@ -1,21 +1,17 @@
 //! A cluster of real processes through all that may happen to its nodes, under
 //! writes: nothing that was acknowledged is lost.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
-
-mod common;
-mod support;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_admin::api::HistoryEvent;
-use support::cluster::Cluster;
-use support::node::Node;
-use support::wait::until;
-use support::writer::{Takeover, Writer, watch_takeover};
+
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::wait::until;
+use crate::support::writer::{Takeover, Writer, watch_takeover};
 
 const KILLS: usize = 20;
 /// From the death of a leader to the next one, in 99 of 100 cases.

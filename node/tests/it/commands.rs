@@ -1,16 +1,13 @@
 //! The binary against a scripted node.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
-use common::scripted_node::status;
-use common::{Served, finished, step};
 use quorate_admin::api::{ClusterStatus, Code, HistoryEvent, Phase, Problem, WorkKind};
 use tokio::task::spawn_blocking;
+
+use crate::common::scripted_node::status;
+use crate::common::{Served, finished, step};
 
 #[tokio::test]
 async fn status_as_a_table_and_as_json() {

@@ -1,13 +1,9 @@
 //! `quorate config`, as it is typed.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use common::{end, quorate, run};
+use crate::common::{end, quorate, run};
 
 fn lines(text: &str) -> Vec<&str> {
     text.lines().collect()

@@ -1,17 +1,12 @@
 //! Joining by a shared secret, without a token.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-mod support;
-
 use std::fs;
 use std::path::Path;
 
-use common::{Ended, run};
-use support::cluster::Cluster;
-use support::node::Node;
-use support::refused::{CONFIGURATION, NOT_ALLOWED, USAGE, assert_alone, assert_refused};
+use crate::common::{Ended, run};
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::refused::{CONFIGURATION, NOT_ALLOWED, USAGE, assert_alone, assert_refused};
 
 const COOKIE: &str = "node.cookie=5f2d0c1b9a8e7d6c5b4a39281706f5e4";
 const OTHER: &str = "node.cookie=00112233445566778899aabbccddeeff";

@@ -1,16 +1,12 @@
 //! A process that dies at any step of a join or a leave, and comes back, has
 //! joined or has not, has left or has not: nothing is half done.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-mod support;
-
-use common::{end, quorate};
 use quorate_admin::api::{NodeState, Phase};
-use support::cluster::Cluster;
-use support::node::Node;
-use support::wait::until;
+
+use crate::common::{end, quorate};
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::wait::until;
 
 /// Two nodes: one alone, one that joins it. Whichever is told to dies on the way.
 fn join_with_a_crash(of_joiner: bool, point: &'static str) {

@@ -1,16 +1,11 @@
 //! Who may look into a data directory.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use support::node::Node;
-use support::refused::{CONFIGURATION, assert_refused};
+use crate::support::node::Node;
+use crate::support::refused::{CONFIGURATION, assert_refused};
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777

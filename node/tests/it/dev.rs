@@ -1,22 +1,18 @@
 //! `quorate dev`: a cluster in one command, and nothing left of it.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-mod support;
-
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use common::{Ended, end, quorate, run};
 use quorate_admin::api::ClusterStatus;
 use rustix::process::Signal;
-use support::signal;
-use support::wait::until;
 use tempfile::TempDir;
+
+use crate::common::{Ended, end, quorate, run};
+use crate::support::signal;
+use crate::support::wait::until;
 
 /// One at a time: all of them look for the same ports first, and one that
 /// comes back could find its ports taken by another.

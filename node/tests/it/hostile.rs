@@ -1,27 +1,23 @@
 //! Strangers at the UDP port of the leader of a cluster: while they go on, the
 //! cluster decides and lets new cores in, and neither memory nor log fills up.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
-
-mod common;
-mod support;
-
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_admin::api::{CreateTokenRequest, TokenRole};
 use quorate_model::ids::ClusterId;
-use support::ask;
-use support::cluster::Cluster;
-use support::node::Node;
-use support::stranger::{
-    ADMISSION, PEER, Stranger, begin_handshakes, complete_handshakes, send_random_datagrams,
-    write_on_streams,
-};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
+
+use crate::support::ask;
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::stranger::{
+    ADMISSION, PEER, Stranger, begin_handshakes, complete_handshakes, send_random_datagrams,
+    write_on_streams,
+};
 
 /// One at a time: memory and times are measured.
 static SERIAL: Mutex<()> = Mutex::new(());

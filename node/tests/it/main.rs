@@ -1,7 +1,10 @@
 //! Integration tests, linked as one binary.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
+#[path = "../../../broker/tests/it/support/client.rs"]
+#[allow(dead_code)]
+mod client;
 mod client_commands;
 mod client_count;
 mod clients;
@@ -23,3 +26,4 @@ mod support;
 mod tiers;
 mod together;
 mod usage;
+mod way;

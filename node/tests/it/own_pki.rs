@@ -1,25 +1,21 @@
 //! Certificates of the operator's own authority, as docs/operate.md describes
 //! them.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use common::{end, quorate, run};
 use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType, date_time_ymd,
 };
-use support::cluster::Cluster;
-use support::node::Node;
-use support::refused::{CONFIGURATION, NOT_ALLOWED, assert_alone, assert_refused};
-use support::wait::until;
+
+use crate::common::{end, quorate, run};
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::refused::{CONFIGURATION, NOT_ALLOWED, assert_alone, assert_refused};
+use crate::support::wait::until;
 
 /// What the certificate of the first core has to say.
 const OWN: &str = "quorate://pki/core/core1@127.0.0.1";

@@ -1,20 +1,16 @@
 //! A node whose clients come over QUIC.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-mod support;
-
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use quinn::{Connection, RecvStream, SendStream};
 use rustls_pki_types::CertificateDer;
-use support::node::Node;
-use support::ports::free_port;
-use support::stranger::Stranger;
-use support::wait::until;
+
+use crate::support::node::Node;
+use crate::support::ports::free_port;
+use crate::support::stranger::Stranger;
+use crate::support::wait::until;
 
 /// A CONNECT of 3.1.1 with a client id of one byte, and what lets it in.
 const CONNECT: &[u8] = &[

@@ -1,24 +1,20 @@
 //! What a node refuses, in which words, and with which exit code.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-mod support;
-
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::time::{Duration, Instant};
 
-use common::{end, quorate};
 use quorate_admin::api::TokenRole;
-use support::cluster::Cluster;
-use support::node::Node;
-use support::ports::free_port;
-use support::refused::{
+use tempfile::TempDir;
+
+use crate::common::{end, quorate};
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::ports::free_port;
+use crate::support::refused::{
     CONFIGURATION, NOT_ALLOWED, TRY_AGAIN, UNAVAILABLE, USAGE, assert_alone, assert_refused,
 };
-use support::replicant::Replicant;
-use support::wait::until;
-use tempfile::TempDir;
+use crate::support::replicant::Replicant;
+use crate::support::wait::until;
 
 /// For a refusal that somebody waits for.
 const SOON: Duration = Duration::from_secs(30);

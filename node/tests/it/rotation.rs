@@ -1,19 +1,15 @@
 //! The change of the certificate authority, while one of the cores is away.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-mod support;
-
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use rustls_pki_types::CertificateDer;
-use support::cluster::Cluster;
-use support::node::Node;
-use support::refused::{NOT_ALLOWED, TRY_AGAIN, assert_refused};
-use support::stranger::{ADMISSION, Stranger};
-use support::wait::until;
+
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::refused::{NOT_ALLOWED, TRY_AGAIN, assert_refused};
+use crate::support::stranger::{ADMISSION, Stranger};
+use crate::support::wait::until;
 
 const ROTATE: [&str; 2] = ["cluster", "rotate-ca"];
 const FINISH: [&str; 3] = ["cluster", "rotate-ca", "--finish"];

@@ -1,10 +1,6 @@
 //! What the binary says to wrong usage and without a node.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-
-use common::{Ended, absent, end, quorate, run};
+use crate::common::{Ended, absent, end, quorate, run};
 
 /// One line of error, at most one of hint, nothing on stdout.
 fn assert_told(ended: &Ended, code: i32, error: &str, hint: &str) {

@@ -4,14 +4,8 @@
 //! rumqttc runs with all other tests. The others need programs from outside and are
 //! ignored; `.ci/run clients` installs those and runs them.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
-
-#[path = "../common/mod.rs"]
-mod common;
 mod matrix;
 mod mosquitto;
 mod programs;
 mod rumqtt;
 mod served;
-#[path = "../support/mod.rs"]
-mod support;

@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use super::matrix::{Scenario, Transport, Version};
+use super::served::Served;
 use crate::common::end;
-use crate::matrix::{Scenario, Transport, Version};
-use crate::served::Served;
 
 /// Where `.ci/run` has put them.
 fn installed(what: &str) -> PathBuf {
@@ -16,7 +16,7 @@ fn installed(what: &str) -> PathBuf {
 }
 
 fn program(folder: &str, file: &str) -> PathBuf {
-    let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/clients");
+    let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/it/clients");
     tests.join(folder).join(file)
 }
 

@@ -11,7 +11,7 @@ use quorate_admin::api::TokenRole;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
-use crate::matrix::Transport;
+use super::matrix::Transport;
 use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::until;

@@ -1,10 +1,7 @@
 //! A node that answers from a script, and the binary that asks it.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-// Each test file uses a part of it.
-#![allow(dead_code)]
-
-#[path = "../../admin/tests/common/scripted_node.rs"]
+#[path = "../../../admin/tests/it/common/scripted_node.rs"]
+#[allow(dead_code)]
 pub(crate) mod scripted_node;
 
 use std::io::Write;
@@ -29,8 +26,11 @@ pub(crate) struct Ended {
 }
 
 /// The binary, with nothing of this environment that it would heed.
+/// `TEST_QUORATE_BINARY` (an absolute path) overrides the binary that Cargo built.
 pub(crate) fn quorate(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let binary = std::env::var_os("TEST_QUORATE_BINARY")
+        .unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into());
+    let mut command = Command::new(binary);
     command.args(arguments);
     for name in [
         "QUORATE_ADMIN",

@@ -6,8 +6,8 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use crate::besieged::Besieged;
-use crate::client::{Client, message};
+use super::besieged::Besieged;
+use super::client::{Client, message};
 use crate::support::wait::until;
 
 const VERSION: Version = Version::V3_1_1;

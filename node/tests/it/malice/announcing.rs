@@ -3,8 +3,8 @@
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use crate::besieged::{BASE_MB, Besieged};
-use crate::client::{Client, encoded};
+use super::besieged::{BASE_MB, Besieged};
+use super::client::{Client, encoded};
 
 const CONNECTIONS: usize = 5_000;
 /// What is sent of each packet.

@@ -9,7 +9,7 @@ use quorate_mqtt::version::Version;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 
-use crate::client::{Client, connect, message};
+use super::client::{Client, connect, message};
 use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::until;

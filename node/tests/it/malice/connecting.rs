@@ -5,8 +5,8 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use crate::besieged::{BASE_MB, Besieged};
-use crate::client::{Client, message};
+use super::besieged::{BASE_MB, Besieged};
+use super::client::{Client, message};
 
 const VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
 /// What a client that is not in yet may send.

@@ -10,8 +10,8 @@ use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::version::Version;
 use socket2::{Domain, Socket, Type};
 
-use crate::besieged::{BASE_MB, Besieged};
-use crate::client::{Client, encoded, id, message};
+use super::besieged::{BASE_MB, Besieged};
+use super::client::{Client, encoded, id, message};
 use crate::support::wait::PATIENCE;
 
 const MB: usize = 1024 * 1024;

@@ -7,8 +7,8 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 use socket2::SockRef;
 
-use crate::besieged::{BASE_MB, Besieged, allowed};
-use crate::client::{connect, encoded};
+use super::besieged::{BASE_MB, Besieged, allowed};
+use super::client::{connect, encoded};
 
 const CONNECTIONS: usize = 1_000;
 

@@ -11,8 +11,8 @@ use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::besieged::{BASE_MB, Besieged, allowed, local};
-use crate::client::{connect, encoded};
+use super::besieged::{BASE_MB, Besieged, allowed, local};
+use super::client::{connect, encoded};
 use crate::support::ports::free_port;
 use crate::support::wait::PATIENCE;
 

@@ -8,8 +8,8 @@ use quorate_mqtt::packet::{
 };
 use quorate_mqtt::version::Version;
 
-use crate::besieged::{BASE_MB, Besieged};
-use crate::client::{Client, id, message};
+use super::besieged::{BASE_MB, Besieged};
+use super::client::{Client, id, message};
 
 const VERSIONS: [Version; 2] = [Version::V3_1_1, Version::V5];
 const TURNS: usize = 50;

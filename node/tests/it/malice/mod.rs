@@ -4,13 +4,6 @@
 //! Every load has an end of its own. The bounds are for a development build, and are a few
 //! times of what was measured, where no rule of the broker gives a closer one.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
-
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../support/mod.rs"]
-mod support;
-
 mod absent;
 mod announcing;
 mod besieged;

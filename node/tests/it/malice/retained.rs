@@ -4,8 +4,8 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, Publish};
 use quorate_mqtt::version::Version;
 
-use crate::besieged::{BASE_MB, Besieged};
-use crate::client::{Client, encoded, id, message};
+use super::besieged::{BASE_MB, Besieged};
+use super::client::{Client, encoded, id, message};
 
 const TOPICS: usize = 1_000_000;
 const BOUND: usize = 10_000;

@@ -1,9 +1,5 @@
 //! Real processes: nodes, clusters of them, and what is asked of them.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
-// Each test file uses a part of it.
-#![allow(dead_code)]
-
 pub(crate) mod cluster;
 pub(crate) mod node;
 pub(crate) mod ports;

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
 
+use super::faults::{LEASED, SOON, under_traffic, wait_fenced};
+use super::fixture::{Tiers, client};
+use super::link::Link;
 use crate::client::message;
-use crate::faults::{LEASED, SOON, under_traffic, wait_fenced};
-use crate::fixture::{Tiers, client};
-use crate::link::Link;
 use crate::support::wait::until;
 
 /// Two replicants reach the cores and not each other: one carries what they have for each other.

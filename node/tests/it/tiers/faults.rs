@@ -12,10 +12,10 @@ use quorate_mqtt::packet::{Connect, LastWill, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
+use super::fixture::{Tiers, client};
+use super::messages::ALL;
+use super::shim::Shim;
 use crate::client::{Client, id, message};
-use crate::fixture::{Tiers, client};
-use crate::messages::ALL;
-use crate::shim::Shim;
 use crate::support::ask;
 use crate::support::wait::until;
 

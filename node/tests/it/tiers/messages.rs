@@ -8,8 +8,8 @@ use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
+use super::fixture::{Tiers, client};
 use crate::client::{Client, message};
-use crate::fixture::{Tiers, client};
 
 pub(crate) const ALL: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 const MESSAGES: u32 = 200;

@@ -1,28 +1,18 @@
 //! Cores and replicants as processes, and real connections of MQTT clients: many nodes are
 //! one broker, whatever happens to some of them.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
-
-#[path = "../../../broker/tests/support/client.rs"]
-#[allow(dead_code)]
-mod client;
-#[path = "../common/mod.rs"]
-mod common;
 mod cuts;
 mod faults;
-mod fixture;
+pub(crate) mod fixture;
 mod lasting;
 mod link;
 mod messages;
 mod operators;
 mod outsiders;
 mod sessions;
-#[path = "../../../raft-store/tests/common/shim.rs"]
+#[path = "../../../../raft-store/tests/it/common/shim.rs"]
 #[allow(dead_code, unreachable_pub)]
 mod shim;
-#[path = "../support/mod.rs"]
-mod support;
-mod way;
 
 use std::time::{Duration, Instant};
 

@@ -7,8 +7,8 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
+use super::fixture::{Tiers, client};
 use crate::client::Client;
-use crate::fixture::{Tiers, client};
 use crate::support::wait::until;
 
 pub(crate) fn clients_of_all_nodes(tiers: &Tiers) {

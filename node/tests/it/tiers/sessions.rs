@@ -11,9 +11,9 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
+use super::fixture::{Tiers, client};
+use super::lasting::{END, GIVES_UP, Numbers, Receipts, Subscriber, publish};
 use crate::client::{Client, message};
-use crate::fixture::{Tiers, client};
-use crate::lasting::{END, GIVES_UP, Numbers, Receipts, Subscriber, publish};
 
 /// Of each of two publishers.
 const MESSAGES: u32 = 8_000;

@@ -2,42 +2,35 @@
 //! strategy, they are one cluster in the end.
 //!
 //! What needs servers or rights is ignored unless it is asked for; `.ci/run discovery` does so.
-//! `ROUNDS=50 cargo test --workspace --test together -- --include-ignored --show-output` says how
+//! `ROUNDS=50 cargo test -p quorate-node --test it together:: -- --include-ignored --show-output` says how
 //! long it takes.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
-
-#[path = "../../../discovery/tests/servers/api_server.rs"]
+#[path = "../../../../discovery/tests/it/servers/api_server.rs"]
 #[allow(dead_code)]
 mod api_server;
-#[path = "../../../discovery/tests/servers/authority.rs"]
+#[path = "../../../../discovery/tests/it/servers/authority.rs"]
 mod authority;
-#[path = "../common/mod.rs"]
-mod common;
 mod ends;
-#[path = "../../../discovery/tests/servers/etcd_cluster.rs"]
+#[path = "../../../../discovery/tests/it/servers/etcd_cluster.rs"]
 #[allow(dead_code)]
 mod etcd_cluster;
 mod hostile;
 mod lan;
 mod matrix;
-#[path = "../../../discovery/tests/servers/name_server.rs"]
+#[path = "../../../../discovery/tests/it/servers/name_server.rs"]
 #[allow(dead_code)]
 mod name_server;
-#[path = "../../../discovery/tests/servers/ports.rs"]
-mod ports;
 mod questions;
 mod starts;
-#[path = "../support/mod.rs"]
-mod support;
 
 use api_server::{ApiServer, slice};
 use etcd_cluster::{EtcdCluster, TlsFiles};
 use lan::Lan;
 use name_server::NameServer;
 use starts::{Place, Starts};
-use support::node::Node;
-use support::wait::until;
+
+use crate::support::node::Node;
+use crate::support::wait::until;
 
 #[test]
 fn seeds() {
@@ -98,7 +91,7 @@ fn a_name_with_an_address_of_ipv6() {
         node
     };
     let core = at_home("core1", &["node.roles=core".to_owned()]);
-    let listener = support::ports::free_port();
+    let listener = crate::support::ports::free_port();
     at_home(
         "rep1",
         &[

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_admin::api::Phase;
 
-use crate::lan::Lan;
+use super::lan::Lan;
 use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::until;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorate_admin::api::{ClusterStatus, NodeState};
 
-use crate::lan::{Host, Lan};
+use super::lan::{Host, Lan};
 use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::until;

@@ -1,7 +1,7 @@
 //! What MQTT 3.1.1 and 5.0 have in common.
 
 use super::Way;
-use crate::matrix::Version;
+use crate::clients::matrix::Version;
 
 fn payloads() -> [Vec<u8>; 4] {
     let every_byte: Vec<u8> = (0..=255).collect();

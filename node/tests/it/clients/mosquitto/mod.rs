@@ -10,8 +10,8 @@ use std::panic;
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::matrix::{Scenario, Transport, Version};
-use crate::served::Served;
+use crate::clients::matrix::{Scenario, Transport, Version};
+use crate::clients::served::Served;
 
 #[test]
 #[ignore = "needs mosquitto_pub and mosquitto_sub"]

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{Receiver, channel};
 use tokio::task::JoinHandle;
 
 use super::{v3, v5};
-use crate::matrix::{Transport, Version};
+use crate::clients::matrix::{Transport, Version};
 use crate::support::wait::PATIENCE;
 
 /// How a client gets to the broker.

@@ -16,8 +16,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::task::JoinSet;
 
-use crate::matrix::{Scenario, Transport, Version};
-use crate::served::Served;
+use crate::clients::matrix::{Scenario, Transport, Version};
+use crate::clients::served::Served;
 
 #[test]
 fn rumqttc_over_tcp() {
