@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use quorate_model::cluster::ClusterName;
 use quorate_model::member::Roles;
 use quorate_model::node_name::NodeName;
+use quorate_model::timing::TimingProfile;
 
 use crate::byte_size::ByteSize;
 use crate::discovery_config::Discovery;
@@ -60,6 +61,7 @@ pub struct ClusterConfig {
     pub isolation: Isolation,
     /// How long a node that was cut off from the others keeps its clients.
     pub isolation_grace: HumanDuration,
+    pub timing: TimingProfile,
 }
 
 /// What a node does with its clients while the cluster may have given them to others.

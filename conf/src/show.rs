@@ -150,6 +150,7 @@ fn node(lines: &mut Lines, config: &Config) {
     lines.text_or_off("autoclean_cores", config.cluster.autoclean_cores);
     lines.text("isolation", config.cluster.isolation.as_str());
     lines.text("isolation_grace", config.cluster.isolation_grace);
+    lines.text("timing", config.cluster.timing.as_str());
     discovery(lines, &config.cluster.discovery);
 }
 

@@ -48,6 +48,7 @@ autoclean = "5m"  # default
 autoclean_cores = "off"  # default
 isolation = "fence"  # default
 isolation_grace = "30s"  # default
+timing = "default"  # default
 
 [transport]
 bind = "127.0.0.1:4371"  # FILE:5

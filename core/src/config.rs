@@ -8,6 +8,7 @@ use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::limits::MAX_ENTRY_BYTES;
 use quorate_model::mutant::Planted;
 use quorate_model::rules::AutocleanPolicy;
+use quorate_model::timing::Timing;
 use quorate_raft_store::StoreConfig;
 
 use crate::intake::MAX_REQUEST_BYTES;
@@ -33,6 +34,7 @@ pub struct CoreConfig {
     pub read_deadline: Duration,
     /// How long a change of membership may take, catching up included.
     pub membership_deadline: Duration,
+    pub timing: Timing,
     pub limits: CoreLimits,
     pub compaction: CompactionConfig,
     /// The store's own settings; where it encodes follows from [`crate::IoMode`].
@@ -132,6 +134,7 @@ impl CoreConfig {
             propose_deadline: Duration::from_secs(10),
             read_deadline: Duration::from_secs(10),
             membership_deadline: Duration::from_secs(30),
+            timing: Timing::DEFAULT,
             limits: CoreLimits::default(),
             compaction: CompactionConfig::default(),
             store: StoreConfig::default(),
@@ -158,6 +161,7 @@ impl CoreConfig {
     /// Whether the settings agree with each other: what one part of a core may
     /// make, another part of it must be able to send.
     pub(crate) fn check(&self) -> Result<(), String> {
+        self.timing.validate().map_err(|error| error.to_string())?;
         let limits = &self.limits;
         let largest = [
             ("request_bytes", limits.request_bytes),

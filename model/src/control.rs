@@ -9,13 +9,8 @@ use crate::node_name::NodeName;
 use crate::topic_filter::TopicFilter;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// How long a node may serve clients after a leader has heard of it.
-pub const LEASE: Duration = Duration::from_millis(5_500);
-/// How long a leader waits until it gives up a node that it does not hear of. It counts from
-/// later on than the node does.
-pub const GIVEN_UP_AFTER: Duration = Duration::from_secs(6);
-/// How old that judgement may be when it becomes an entry: shorter than any election, after which
-/// another leader may have heard of the node.
+/// Maximum age of a leader's decision that a lease has expired when it becomes an entry. Shorter
+/// than any election, after which another leader may have renewed the lease.
 pub const JUDGED_WITHIN: Duration = Duration::from_millis(500);
 
 const CONTROL_REQUEST: Format = Format::new(*b"QCRQ", 1);

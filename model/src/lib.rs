@@ -47,6 +47,7 @@ pub mod shard;
 pub mod sighting;
 pub mod state;
 pub mod text;
+pub mod timing;
 pub mod token;
 pub mod topic_filter;
 pub mod topic_name;

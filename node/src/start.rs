@@ -11,13 +11,13 @@ use quorate_broker::{Neighbours, Tenure};
 use quorate_conf::{ByteSize, Config, HumanDuration, Isolation, Loaded};
 use quorate_core::tier::{Beginning, CoreNode, NodeError, NodeSettings, Surroundings};
 use quorate_core::{CoreConfig, MostWaiting, SystemClock, TokioRuntime};
-use quorate_wiring::{Heeding, Member, fence, send_away};
 use quorate_model::member::Roles;
 use quorate_model::rules::AutocleanPolicy;
 use quorate_replicant::{Replicant, ReplicantSettings};
 use quorate_transport::{
     CookieKey, Credentials, Environment, PROTOCOLS, ProtocolRange, TokenError, TransportConfig,
 };
+use quorate_wiring::{Heeding, Member, fence, send_away};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -252,6 +252,7 @@ fn core_settings(config: &Config, parts: Parts) -> NodeSettings {
             None => Beginning::Alone,
         },
         shards: SHARDS,
+        timing: config.cluster.timing.values(),
         transport: transport_config(config),
         environment: Environment::system(seed(&machine)),
         courier: Arc::new(neighbours),
@@ -293,6 +294,7 @@ fn replicant_settings(config: &Config, parts: Parts) -> Result<ReplicantSettings
         cookie: parts.cookie,
         token,
         pki: parts.pki,
+        timing: config.cluster.timing.values(),
         transport: transport_config(config),
         environment: Environment::system(seed(&machine)),
         hash_seed: seed(&machine),

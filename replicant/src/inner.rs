@@ -80,6 +80,7 @@ impl Inner {
             node: identity.node,
             incarnation: identity.incarnation,
         };
+        let lease = Lease::new(settings.timing.lease);
         Self {
             settings,
             surroundings,
@@ -92,7 +93,7 @@ impl Inner {
             heeded: AtomicU64::new(0),
             end: AtomicU64::new(0),
             watermark: watch::Sender::default(),
-            lease: Mutex::default(),
+            lease: Mutex::new(lease),
             transport: Mutex::default(),
             followed: watch::Sender::default(),
             proposer: tokio::sync::Mutex::new(Proposer::new(origin)),

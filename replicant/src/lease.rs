@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_model::control::LEASE;
 use quorate_model::ids::Revision;
 use tokio::time::Instant;
 
@@ -14,8 +13,9 @@ const APART: Duration = Duration::from_millis(10);
 /// A lease is renewed by a question that the leader has heard of, and lasts from the moment
 /// at which that was asked. It counts once this node has heeded all that was decided before it
 /// was granted: others may have got this node's clients while it was silent.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Lease {
+    duration: Duration,
     /// By their numbers, the oldest first.
     asked: VecDeque<(u64, Instant)>,
     next: u64,
@@ -27,9 +27,22 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
+    pub(crate) fn new(duration: Duration) -> Self {
+        Self {
+            duration,
+            asked: VecDeque::new(),
+            next: 0,
+            granted: None,
+            heard: 0,
+            until: None,
+        }
+    }
+
     /// A question is about to be asked.
     pub(crate) fn ask(&mut self, now: Instant) -> u64 {
-        let useless = self.asked.partition_point(|(_, at)| *at + LEASE <= now);
+        let useless = self
+            .asked
+            .partition_point(|(_, at)| *at + self.duration <= now);
         self.asked.drain(..useless);
         if let Some((number, at)) = self.asked.back()
             && now < *at + APART
@@ -49,7 +62,7 @@ impl Lease {
         if self.granted.is_none() {
             self.granted = leased
                 .and_then(|question| self.take(question))
-                .map(|asked| (asked + LEASE, end));
+                .map(|asked| (asked + self.duration, end));
         }
         if let Some((until, _)) = self.granted.take_if(|(_, needed)| *needed <= heeded) {
             self.until = Some(until);
@@ -85,13 +98,14 @@ impl Lease {
 mod tests {
     use super::*;
 
+    const LEASE: Duration = Duration::from_millis(5_500);
     const SOME: Revision = Revision::new(5);
 
     #[test]
     fn it_lasts_from_the_question_that_the_leader_has_heard() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let mut lease = Lease::default();
+        let mut lease = Lease::new(LEASE);
         let first = lease.ask(at(0));
         let second = lease.ask(at(100));
         assert_eq!(lease.ask(at(105)), second);
@@ -115,7 +129,7 @@ mod tests {
     #[test]
     fn it_counts_when_all_is_heeded_that_came_before() {
         let start = Instant::now();
-        let mut lease = Lease::default();
+        let mut lease = Lease::new(LEASE);
         let first = lease.ask(start);
         lease.hear(Some(first), Revision::new(9), Revision::new(7));
         assert_eq!(lease.until(), None);
@@ -132,7 +146,7 @@ mod tests {
     #[test]
     fn many_questions_are_remembered_until_they_are_of_no_use() {
         let start = Instant::now();
-        let mut lease = Lease::default();
+        let mut lease = Lease::new(LEASE);
         let first = lease.ask(start);
         for step in 0..50_000 {
             lease.ask(start + step * Duration::from_micros(100));

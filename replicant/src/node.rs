@@ -12,6 +12,7 @@ use quorate_model::command::Command;
 use quorate_model::control::{ControlAnswer, ControlRequest, NodeReport};
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_model::node_name::NodeName;
+use quorate_model::timing::Timing;
 use quorate_model::view::ClusterView;
 use quorate_transport::{
     CookieKey, Courier, Credentials, Environment, JoinToken, Service, Transport, TransportConfig,
@@ -47,6 +48,7 @@ pub struct ReplicantSettings {
     pub token: Option<JoinToken>,
     /// Of the operator's own authority, in place of the cluster's.
     pub pki: Option<Credentials>,
+    pub timing: Timing,
     pub transport: TransportConfig,
     pub environment: Environment,
     pub hash_seed: u64,
@@ -105,6 +107,10 @@ impl Replicant {
         let runtime = Arc::clone(&inner.settings.environment.runtime);
         runtime.spawn(Box::pin(belonging::run(Arc::clone(&inner))));
         Ok(Self { inner })
+    }
+
+    pub fn timing(&self) -> &Timing {
+        &self.inner.settings.timing
     }
 
     pub fn identity(&self) -> ReplicantIdentity {

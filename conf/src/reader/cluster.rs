@@ -7,6 +7,7 @@ use std::str::FromStr;
 use quorate_model::cluster::ClusterName;
 use quorate_model::limits::MAX_CORES;
 use quorate_model::node_name::NodeName;
+use quorate_model::timing::TimingProfile;
 
 use super::Reader;
 use super::text::{
@@ -34,6 +35,8 @@ impl Reader<'_> {
         let isolation = word(Isolation::ALL, Isolation::as_str);
         let isolation = self.required("cluster.isolation", isolation);
         let grace = self.required("cluster.isolation_grace", duration);
+        let timing = word(TimingProfile::ALL, TimingProfile::as_str);
+        let timing = self.required("cluster.timing", timing);
         Some(ClusterConfig {
             name: name?,
             discovery: discovery?,
@@ -42,6 +45,7 @@ impl Reader<'_> {
             autoclean_cores: autoclean_cores?,
             isolation: isolation?,
             isolation_grace: grace?,
+            timing: timing?,
         })
     }
 

@@ -47,7 +47,7 @@ const NODE: [Key; 5] = [
     text("token", None),
 ];
 
-const CLUSTER: [Key; 7] = [
+const CLUSTER: [Key; 8] = [
     text("name", Some("quorate")),
     text("discovery_strategy", Some("manual")),
     number("bootstrap_expect", None),
@@ -55,6 +55,7 @@ const CLUSTER: [Key; 7] = [
     text("autoclean_cores", Some("off")),
     text("isolation", Some("fence")),
     text("isolation_grace", Some("30s")),
+    text("timing", Some("default")),
 ];
 
 const STATIC: [Key; 1] = [key("seeds", Shape::List, None)];

@@ -26,8 +26,6 @@ use crate::tier::node::World;
 use crate::tier::surroundings::FaultPoint;
 use crate::types::Runtime;
 
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
-
 pub(crate) struct Door<R: Runtime> {
     pub(crate) core: Core<R>,
     pub(crate) cluster: ClusterId,
@@ -35,6 +33,10 @@ pub(crate) struct Door<R: Runtime> {
 }
 
 impl<R: Runtime> Door<R> {
+    fn timeout(&self) -> Duration {
+        self.core.config().timing.admission_timeout
+    }
+
     pub(crate) async fn answer(&self, session: &SessionBinding, request: &[u8]) -> Bytes {
         if let Ok(question) = Question::decode(request) {
             return self.meet(session, &question).encode();
@@ -152,7 +154,7 @@ impl<R: Runtime> Door<R> {
         session: &SessionBinding,
         signature: &[u8],
     ) -> Result<(), AdmissionRefusal> {
-        let read = self.core.read_within(COMMIT_TIMEOUT, |state| {
+        let read = self.core.read_within(self.timeout(), |state| {
             let member = state.view().member(candidate.id);
             let is_admitted = member.is_some_and(|member| member.key == candidate.key);
             (state.token(id).map(|token| token.key), is_admitted)
@@ -204,7 +206,7 @@ impl<R: Runtime> Door<R> {
             candidate: candidate.clone(),
             admission,
         };
-        let committed = self.core.propose_within(command, COMMIT_TIMEOUT).await;
+        let committed = self.core.propose_within(command, self.timeout()).await;
         let reply = committed.map_err(undecided)?.reply;
         reply.granted().map_err(|rejection| match rejection {
             Rejection::Token(refusal) => AdmissionRefusal::Token(refusal),
@@ -213,7 +215,7 @@ impl<R: Runtime> Door<R> {
         self.world.surroundings.reach(FaultPoint::AdmitCommitted);
         let read = self
             .core
-            .read_within(COMMIT_TIMEOUT, |state| self.welcome(state, &candidate));
+            .read_within(self.timeout(), |state| self.welcome(state, &candidate));
         read.await.map_err(undecided)?.value
     }
 

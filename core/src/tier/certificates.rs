@@ -12,7 +12,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use quorate_model::authority::SecretKey;
 use quorate_model::command::Command;
@@ -34,8 +33,6 @@ use crate::tier::node_error::NodeError;
 use crate::tier::queries::QueryError;
 use crate::tier::surroundings::FaultPoint;
 use crate::types::Runtime;
-
-const LOOK: Duration = Duration::from_secs(1);
 
 /// What is to be done about a node's credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +74,7 @@ pub(crate) async fn keep<R: Runtime>(inner: Arc<Inner<R>>, life: Arc<Life<R>>) {
         return;
     }
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(inner.world.settings.timing.certificate_check).await;
         let identity = inner.identity();
         let Some(membership) = identity.membership().filter(|it| it.node == life.node) else {
             return;

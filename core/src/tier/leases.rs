@@ -12,8 +12,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use quorate_model::control::GIVEN_UP_AFTER;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_model::member::Member;
 use quorate_model::mutant::Mutant;
@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 #[derive(Debug)]
 pub(crate) struct Leases {
+    expiry: Duration,
     ledger: Mutex<Ledger>,
     watermark: watch::Sender<Revision>,
 }
@@ -40,16 +41,15 @@ struct Ledger {
     order: BTreeSet<(Revision, NodeId)>,
 }
 
-impl Default for Leases {
-    fn default() -> Self {
+impl Leases {
+    pub(crate) fn new(expiry: Duration) -> Self {
         Self {
+            expiry,
             ledger: Mutex::default(),
             watermark: watch::Sender::new(Revision::default()),
         }
     }
-}
 
-impl Leases {
     /// Says which of them go on: whose lease has been found over is about to be declared
     /// down.
     pub(crate) fn renew(&self, term: u64, mut lives: Vec<Origin>, now: Instant) -> Vec<Origin> {
@@ -58,7 +58,7 @@ impl Leases {
             let known = ledger.lives.get(&life.node);
             let is_over = known.is_some_and(|(it, until)| *it == life.incarnation && *until <= now);
             if !is_over {
-                let lease = (life.incarnation, now + GIVEN_UP_AFTER);
+                let lease = (life.incarnation, now + self.expiry);
                 ledger.lives.insert(life.node, lease);
             }
             !is_over
@@ -99,9 +99,9 @@ impl Leases {
         let mut expired = Vec::new();
         for (node, incarnation) in serving {
             let lease = ledger.lives.entry(node);
-            let (known, until) = lease.or_insert((incarnation, now + GIVEN_UP_AFTER));
+            let (known, until) = lease.or_insert((incarnation, now + self.expiry));
             if *known < incarnation {
-                (*known, *until) = (incarnation, now + GIVEN_UP_AFTER);
+                (*known, *until) = (incarnation, now + self.expiry);
             }
             let is_over = *until <= now && !state.planted().is(Mutant::NobodyGivenUp);
             if is_over {
@@ -218,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_lease_that_is_over_stays_so_unless_nobody_could_be_heard() {
-        let leases = Leases::default();
+        let expiry = Duration::from_secs(6);
+        let leases = Leases::new(expiry);
         let life = Origin {
             node: NodeId::new(1),
             incarnation: Incarnation::new(3),
@@ -229,11 +230,11 @@ mod tests {
         };
         let start = Instant::now();
         assert_eq!(leases.renew(1, vec![life], start), [life]);
-        let late = start + GIVEN_UP_AFTER;
+        let late = start + expiry;
         assert_eq!(leases.renew(1, vec![life], late), []);
         leases.forget(1);
         assert_eq!(leases.renew(1, vec![life], late), [life]);
-        let later = late + GIVEN_UP_AFTER;
+        let later = late + expiry;
         assert_eq!(leases.renew(1, vec![life, next], later), [next]);
         // Another leader does not know how long it was silent.
         assert_eq!(leases.renew(2, vec![life], later), [life]);

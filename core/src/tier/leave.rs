@@ -27,12 +27,8 @@ use crate::tier::{admission, control};
 use crate::types::Runtime;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the cluster may take to decide.
-const DECIDE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(200);
 const HANDOVER: Duration = Duration::from_secs(4);
-/// How long a node that never arrived looks for somebody who lets it go.
-const TURN_BACK: Duration = Duration::from_secs(10);
 const TURN_BACK_CALL: Duration = Duration::from_secs(4);
 
 /// Why a node did not leave, or was not made to.
@@ -132,7 +128,7 @@ impl<R: Runtime> CoreNode<R> {
     pub async fn force_leave(&self, name: NodeName) -> Result<(), LeaveError> {
         let life = self.inner.life().ok_or(LeaveError::NotInCluster)?;
         self.check_quorum().await?;
-        let until = Instant::now() + DECIDE;
+        let until = Instant::now() + life.core.config().timing.leave_timeout;
         let removed = find(&life, &name);
         let request = ControlRequest::ForceLeave { name: name.clone() };
         ask_leader(&life, &request, until).await?;
@@ -185,7 +181,7 @@ fn find<R: Runtime>(life: &Life<R>, name: &NodeName) -> Option<NodeId> {
 impl<R: Runtime> Inner<R> {
     async fn take_leave(self: &Arc<Self>, life: &Arc<Life<R>>) -> Result<String, LeaveError> {
         let node = life.node;
-        let until = Instant::now() + DECIDE;
+        let until = Instant::now() + life.core.config().timing.leave_timeout;
         let mut is_granted = false;
         loop {
             let request = ControlRequest::Leave { node };
@@ -222,7 +218,7 @@ impl<R: Runtime> Inner<R> {
     /// knows no leader, and there may be nobody left to ask: then it goes by itself,
     /// as a machine that is lost does.
     async fn turn_back(self: &Arc<Self>, life: &Arc<Life<R>>) -> Result<String, LeaveError> {
-        let until = Instant::now() + TURN_BACK;
+        let until = Instant::now() + life.core.config().timing.join_abort_timeout;
         let mut was_answered = false;
         loop {
             let answers = self.ask_out(life).await;

@@ -94,6 +94,7 @@ impl<R: Runtime> Life<R> {
         let roster = Arc::new(roster);
         let config = CoreConfig {
             has_clients: membership.roles.is_replicant(),
+            timing: world.settings.timing,
             planted: world.settings.planted,
             ..CoreConfig::new(node, incarnation, membership.election_slot)
         };
@@ -119,7 +120,7 @@ impl<R: Runtime> Life<R> {
             surroundings: Arc::clone(&world.surroundings),
             clients: Arc::clone(&world.settings.clients),
             courier: Arc::clone(&world.settings.courier),
-            leases: Leases::default(),
+            leases: Leases::new(core.config().timing.lease_expiry),
             shards: Arc::new(Shards::new()),
             clock: Arc::clone(&world.clock),
         });

@@ -19,6 +19,7 @@ use quorate_model::member::Roles;
 use quorate_model::mutant::Planted;
 use quorate_model::node_name::NodeName;
 use quorate_model::shard::LogLayout;
+use quorate_model::timing::Timing;
 use quorate_raft_store::Engine;
 use quorate_transport::{
     CookieKey, Courier, Credentials, Environment, Refusals, Transport, TransportConfig,
@@ -63,6 +64,7 @@ pub struct NodeSettings {
     pub beginning: Beginning,
     /// Of the message log, if this node forms the cluster.
     pub shards: u8,
+    pub timing: Timing,
     pub transport: TransportConfig,
     pub environment: Environment,
     /// Takes part in the messages between nodes.
@@ -217,6 +219,10 @@ impl<R: Runtime> CoreNode<R> {
     /// The core of the present life; none while the node is in no cluster.
     pub fn core(&self) -> Option<Core<R>> {
         self.inner.life().map(|life| life.core.clone())
+    }
+
+    pub fn timing(&self) -> &Timing {
+        &self.inner.world.settings.timing
     }
 
     pub fn identity(&self) -> NodeIdentity {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::command::Command;
-use quorate_model::control::{ControlAnswer, ControlRequest, LEASE};
+use quorate_model::control::{ControlAnswer, ControlRequest};
 use quorate_model::ids::{Origin, Revision};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -15,7 +15,6 @@ use crate::observer::ApplyObserver;
 use crate::tier::control::{self, Control};
 use crate::types::Runtime;
 
-const RENEW: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(100);
 /// However many nodes arrive, the leader is not told of them more often.
 const APART: Duration = Duration::from_millis(20);
@@ -67,6 +66,7 @@ impl Grant {
 impl<R: Runtime> Pulse<R> {
     /// Has the leader know once a second who lives.
     pub(crate) async fn renew(self: Arc<Self>) {
+        let interval = self.control.core.config().timing.lease_renewal;
         loop {
             let heard = self.followers.heard();
             let followers = heard.iter().map(|(life, _)| *life);
@@ -88,7 +88,7 @@ impl<R: Runtime> Pulse<R> {
             }
             tokio::select! {
                 () = self.followers.arrived.notified() => {}
-                () = tokio::time::sleep(RENEW) => {}
+                () = tokio::time::sleep(interval) => {}
             }
         }
     }
@@ -104,11 +104,12 @@ impl<R: Runtime> Pulse<R> {
 
     /// Has this node serve as long as it may.
     pub(crate) async fn lease_own(self: Arc<Self>) {
+        let lease = self.control.core.config().timing.lease;
         let mut granted = self.granted.subscribe();
         let mut heeded = self.heeded.subscribe();
         while let Some(grant) = Grant::next(&mut granted, &mut heeded).await {
             if self.own.is_some_and(|own| grant.lives.contains(&own)) {
-                self.serves_until.send_replace(Some(grant.asked + LEASE));
+                self.serves_until.send_replace(Some(grant.asked + lease));
             }
         }
     }
@@ -184,7 +185,11 @@ impl<R: Runtime> Pulse<R> {
                     member.map(|member| member.name.to_string())
                 });
                 let name = name.value.unwrap_or_default();
-                tracing::warn!(name, "a node is given up: nobody has heard of it for 6 s");
+                let expiry = core.config().timing.lease_expiry.as_secs_f32();
+                tracing::warn!(
+                    name,
+                    "a node is given up: nobody has heard of it for {expiry} s"
+                );
                 let command = Command::GiveUp {
                     node,
                     incarnation,

@@ -29,7 +29,6 @@ use crate::tier::names;
 use crate::tier::node::CoreNode;
 use crate::types::Runtime;
 
-const TIMEOUT: Duration = Duration::from_secs(8);
 const ASK: Duration = Duration::from_secs(2);
 /// A cluster has many members, and a question may be a handshake.
 const ASKED_AT_ONCE: usize = 16;
@@ -132,7 +131,9 @@ impl<R: Runtime> CoreNode<R> {
     /// With all that the cluster had decided when it was asked for; needs a quorum.
     pub(crate) async fn confirmed_status(&self) -> Result<TierStatus, QueryError> {
         let life = self.inner.life().ok_or(QueryError::NotInCluster)?;
-        life.core.read_within(TIMEOUT, |_| ()).await?;
+        life.core
+            .read_within(self.timing().query_timeout, |_| ())
+            .await?;
         self.status().await.ok_or(QueryError::NotInCluster)
     }
 
@@ -162,7 +163,7 @@ impl<R: Runtime> CoreNode<R> {
     /// The membership log, the oldest first.
     pub async fn history(&self, limit: usize) -> Result<Vec<(Revision, Event)>, QueryError> {
         let life = self.inner.life().ok_or(QueryError::NotInCluster)?;
-        let events = life.core.read_within(TIMEOUT, |state| {
+        let events = life.core.read_within(self.timing().query_timeout, |state| {
             let all = state.events().count();
             let skipped = all.saturating_sub(limit);
             let events = state.events().skip(skipped);
@@ -195,9 +196,9 @@ impl<R: Runtime> CoreNode<R> {
             }
             other => other,
         })?;
-        let expires = life
-            .core
-            .read_within(TIMEOUT, |state| state.token(id).map(|it| it.expires));
+        let expires = life.core.read_within(self.timing().query_timeout, |state| {
+            state.token(id).map(|it| it.expires)
+        });
         let expires = expires.await;
         let expires = expires
             .map_err(|_| QueryError::TokenUndecided { id })?
@@ -242,7 +243,7 @@ impl<R: Runtime> CoreNode<R> {
     /// is returned beside them.
     pub async fn tokens(&self) -> Result<(Timestamp, Vec<(TokenId, Token)>), QueryError> {
         let life = self.inner.life().ok_or(QueryError::NotInCluster)?;
-        let tokens = life.core.read_within(TIMEOUT, |state| {
+        let tokens = life.core.read_within(self.timing().query_timeout, |state| {
             state
                 .tokens()
                 .map(|(id, token)| (id, token.clone()))
@@ -282,7 +283,7 @@ impl<R: Runtime> CoreNode<R> {
         self.wait_formed(&life).await;
         match life
             .core
-            .propose_within(command, TIMEOUT)
+            .propose_within(command, self.timing().query_timeout)
             .await?
             .reply
             .granted()

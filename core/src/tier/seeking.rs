@@ -253,7 +253,13 @@ impl<R: Runtime> Seeking<R> {
         let kept = kept.filter(|kept| kept.is_of(node, expects));
         let make = || {
             let settings = &self.inner.world.settings;
-            Forming::new(node, settings.name.clone(), expects, settings.planted)
+            Forming::new(
+                node,
+                settings.name.clone(),
+                expects,
+                &settings.timing,
+                settings.planted,
+            )
         };
         let forming = self.forming.insert(kept.unwrap_or_else(make));
         let silent = met

@@ -16,9 +16,6 @@ use crate::types::Runtime;
 use crate::wire::message::PeerRequest;
 
 const LOOK: Duration = Duration::from_secs(1);
-/// For a second or three, a shard takes no messages, and who lacks some cannot lead it. So it is done
-/// when none have come for so long.
-const QUIET: Duration = Duration::from_secs(10);
 const HANDOVER: Duration = Duration::from_secs(4);
 /// If nothing has come of it.
 const AGAIN: Duration = Duration::from_secs(600);
@@ -32,7 +29,7 @@ pub(crate) async fn run<R: Runtime>(control: Arc<Control<R>>, shard: Shard<R>) {
         if found.is_none() || found != last {
             (since, last) = (Instant::now(), found);
         } else if let Some((successor, _)) = found
-            && since.elapsed() >= QUIET
+            && since.elapsed() >= control.core.config().timing.rebalance_quiet
         {
             hand_over(&control, &shard, successor).await;
             since = Instant::now() + AGAIN;

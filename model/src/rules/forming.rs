@@ -17,9 +17,7 @@ use crate::ids::{ClusterId, NodeId};
 use crate::mutant::{Mutant, Planted};
 use crate::node_name::NodeName;
 use crate::sighting::{Promise, Sighting};
-
-/// For how long the same nodes have to be there.
-pub const STEADY_MS: u64 = 5_000;
+use crate::timing::Timing;
 
 /// One node's part in it.
 #[derive(Clone, Debug)]
@@ -30,6 +28,7 @@ pub struct Forming {
     expects: Option<u16>,
     /// Since when these are there, and answer.
     steady: Option<(u64, BTreeSet<NodeId>)>,
+    settle_ms: u64,
     planted: Planted,
 }
 
@@ -107,12 +106,19 @@ impl Waiting {
 }
 
 impl Forming {
-    pub const fn new(node: NodeId, name: NodeName, expects: Option<u16>, planted: Planted) -> Self {
+    pub const fn new(
+        node: NodeId,
+        name: NodeName,
+        expects: Option<u16>,
+        timing: &Timing,
+        planted: Planted,
+    ) -> Self {
         Self {
             node,
             name,
             expects,
             steady: None,
+            settle_ms: timing.bootstrap_settle.as_millis() as u64,
             planted,
         }
     }
@@ -185,7 +191,7 @@ impl Forming {
             return true;
         }
         let since = self.steady.as_ref().map(|(since, _)| *since);
-        since.is_some_and(|since| now_ms.saturating_sub(since) >= STEADY_MS)
+        since.is_some_and(|since| now_ms.saturating_sub(since) >= self.settle_ms)
     }
 
     /// The founder's way to enough promises.

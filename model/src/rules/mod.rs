@@ -14,7 +14,7 @@ mod token;
 
 pub use autoclean::{AutocleanPolicy, to_forget};
 pub use claim::{ClaimRefusal, check_claim, check_release, is_fenced};
-pub use forming::{Forming, Round, STEADY_MS, Step, Waiting, may_promise};
+pub use forming::{Forming, Round, Step, Waiting, may_promise};
 pub use join::{JoinRefusal, check_join};
 pub use leave::{CoreTier, LeaveRefusal, check_force_leave, check_leave};
 pub use proposing::may_replicant_propose;

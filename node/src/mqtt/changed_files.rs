@@ -2,13 +2,10 @@
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use quorate_broker::Broker;
 use quorate_conf::Config;
-
-/// How often the files are looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// Has the broker read its certificates and users again whenever a file of theirs has
 /// changed; new connections get the new ones. Never ends.
@@ -20,7 +17,7 @@ pub(super) async fn follow(config: &Config, broker: &Broker) -> Infallible {
     }
     let mut before = (times(&certificates), times(&users));
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(config.cluster.timing.values().file_reload).await;
         let now = (times(&certificates), times(&users));
         if now.0 != before.0 {
             reload_certificates(broker);

@@ -10,6 +10,7 @@ use quorate_model::feed::FeedRefusal;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::reply::Replies;
 use quorate_model::shard::{Dealt, GroupWish, LogRead, Portion};
+use quorate_model::timing::Timing;
 use quorate_model::view::ClusterView;
 use quorate_replicant::Replicant;
 
@@ -22,6 +23,13 @@ pub enum Member<R: Runtime> {
 }
 
 impl<R: Runtime> Member<R> {
+    pub(crate) fn timing(&self) -> &Timing {
+        match self {
+            Self::Core(node) => node.timing(),
+            Self::Replicant(node) => node.timing(),
+        }
+    }
+
     /// Has the commands committed in order, and seen by this node, however long it takes. An
     /// error says that this life of the node is over, or has not begun.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Decided, Unavailable> {

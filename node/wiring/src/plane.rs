@@ -24,9 +24,6 @@ const COMMANDS_AT_ONCE: usize = 16_384;
 const BYTES_AT_ONCE: usize = 4 * 1024 * 1024;
 /// Before a question about the message log that nobody could answer is asked again.
 const PAUSE: Duration = Duration::from_millis(50);
-/// By then, a node that does not renew its lease is given up, also by a leader that has just been
-/// elected.
-const GIVEN_UP: Duration = Duration::from_secs(15);
 
 pub struct ClusterPlane<R: Runtime> {
     member: Member<R>,
@@ -80,7 +77,9 @@ impl<R: Runtime> ControlPlane for ClusterPlane<R> {
         let member = self.member.clone();
         let wait = match patience {
             Patience::Brief => self.visibility_wait,
-            Patience::Lasting => self.visibility_wait.max(GIVEN_UP),
+            Patience::Lasting => self
+                .visibility_wait
+                .max(self.member.timing().failover_timeout),
         };
         // Whoever calls may be outside of the runtime.
         let _entered = self.runtime.enter();

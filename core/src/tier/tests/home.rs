@@ -15,6 +15,7 @@ use quorate_model::ids::{NodeId, Timestamp};
 use quorate_model::member::Roles;
 use quorate_model::mutant::Planted;
 use quorate_model::node_name::NodeName;
+use quorate_model::timing::Timing;
 use quorate_model::token::TokenRole;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError};
 use quorate_transport::{CookieKey, Environment, JoinToken, NoMessages, TransportConfig};
@@ -238,6 +239,7 @@ impl Home {
             pki: None,
             beginning: self.beginning(),
             shards: 2,
+            timing: Timing::FAST,
             transport: TransportConfig::default(),
             environment: Environment {
                 time: self.calendar.clone(),

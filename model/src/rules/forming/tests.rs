@@ -1,6 +1,7 @@
 use super::*;
 use crate::member::Roles;
 
+const STEADY_MS: u64 = Timing::DEFAULT.bootstrap_settle.as_millis() as u64;
 const CLUSTER: ClusterId = ClusterId::new(77);
 
 fn name(id: u64) -> NodeName {
@@ -35,7 +36,13 @@ fn promised(id: u64, founder: u64) -> Sighting {
 }
 
 fn forming(id: u64) -> Forming {
-    Forming::new(NodeId::new(id), name(id), Some(3), Planted::NOTHING)
+    Forming::new(
+        NodeId::new(id),
+        name(id),
+        Some(3),
+        &Timing::DEFAULT,
+        Planted::NOTHING,
+    )
 }
 
 fn round(seen: &[Sighting], promise: Option<Promise>) -> Round {
@@ -204,7 +211,13 @@ fn whoever_sees_a_cluster_joins_it() {
     let (one, other) = (CLUSTER, ClusterId::new(78));
     let waits = Step::Wait(Waiting::TwoClusters { one, other });
     assert_eq!(steady(1, None, &two), waits);
-    let mut joiner = Forming::new(NodeId::new(1), name(1), None, Planted::NOTHING);
+    let mut joiner = Forming::new(
+        NodeId::new(1),
+        name(1),
+        None,
+        &Timing::DEFAULT,
+        Planted::NOTHING,
+    );
     let alone = round(&[sighting(2), sighting(3)], None);
     let waits = Step::Wait(Waiting::ForCluster);
     assert_eq!(joiner.step(0, None, &alone), waits);

@@ -6,6 +6,7 @@ use quorate_model::mutant::Planted;
 use quorate_model::node_name::NodeName;
 use quorate_model::rules::Forming;
 use quorate_model::sighting::{Promise, Sighting};
+use quorate_model::timing::Timing;
 
 pub(super) struct Node {
     pub(super) id: u64,
@@ -56,7 +57,7 @@ impl Node {
         self.life += 1;
         let expects = Some(self.expects);
         self.process = Some(Process {
-            forming: Forming::new(self.node(), self.name(), expects, planted),
+            forming: Forming::new(self.node(), self.name(), expects, &Timing::DEFAULT, planted),
             joining: None,
             // Answers to questions of a former life are none to this one.
             round: self.life << 32,

@@ -9,12 +9,13 @@ use quorate_broker::{
 };
 use quorate_core::tier::{Beginning, NodeSettings};
 use quorate_core::{CompactionConfig, CoreConfig};
-use quorate_wiring::Heeding;
 use quorate_model::cluster::ClusterName;
 use quorate_model::retained::RetainedBound;
+use quorate_model::timing::Timing;
 use quorate_mqtt::limits::Limits;
 use quorate_replicant::ReplicantSettings;
 use quorate_transport::{CookieKey, TransportConfig};
+use quorate_wiring::Heeding;
 use tokio::sync::watch;
 
 use crate::mesh::machine::{PORT, address};
@@ -44,6 +45,7 @@ pub fn core(process: &Process, neighbours: &Neighbours) -> NodeSettings {
             _ => Beginning::Told,
         },
         shards: 2,
+        timing: Timing::DEFAULT,
         transport: transport(),
         environment: environment(),
         courier: Arc::new(neighbours.clone()),
@@ -74,6 +76,7 @@ pub fn replicant(process: &Process, neighbours: &Neighbours) -> ReplicantSetting
         cookie: Some(COOKIE.clone()),
         token: None,
         pki: None,
+        timing: Timing::DEFAULT,
         transport: transport(),
         environment: environment(),
         hash_seed: NodeContext::current().draw(Rng::draw),

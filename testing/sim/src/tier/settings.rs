@@ -7,6 +7,7 @@ use quorate_core::tier::{Beginning, NodeSettings};
 use quorate_core::{CompactionConfig, CoreConfig};
 use quorate_model::cluster::ClusterName;
 use quorate_model::member::Roles;
+use quorate_model::timing::Timing;
 use quorate_transport::{CookieKey, NoMessages, TransportConfig};
 
 use crate::runtime::NodeContext;
@@ -43,6 +44,7 @@ pub fn of(process: &Process) -> NodeSettings {
             None => Beginning::Alone,
         },
         shards: 1,
+        timing: Timing::DEFAULT,
         transport: TransportConfig {
             discovers_mtu: false,
             ..TransportConfig::default()
