@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn an_identity_is_there_as_it_was_written_or_is_refused() {
         let folder = tempfile::tempdir().unwrap();
-        let dir = DataDir::open(folder.path()).unwrap();
+        let dir = DataDir::open(&folder.path().join("data")).unwrap();
         assert_eq!(dir.load_identity(NodeIdentity::decode), Ok(None));
         for incarnation in [1, 2] {
             dir.save_identity(&identity(incarnation).encode()).unwrap();
@@ -317,7 +317,7 @@ mod tests {
     #[test]
     fn the_stores_of_former_identities_go() {
         let folder = tempfile::tempdir().unwrap();
-        let dir = DataDir::open(folder.path()).unwrap();
+        let dir = DataDir::open(&folder.path().join("data")).unwrap();
         let (old, new) = (NodeId::new(1), NodeId::new(2));
         for node in [old, new] {
             fs::create_dir(dir.store(node)).unwrap();

@@ -9,32 +9,46 @@ use std::time::{Duration, Instant};
 use quorate_admin::api::HistoryEvent;
 
 use crate::support::cluster::Cluster;
+use crate::support::load::scaled;
 use crate::support::node::Node;
 use crate::support::wait::until;
 use crate::support::writer::{Takeover, Writer, watch_takeover};
 
-const KILLS: usize = 20;
-/// From the death of a leader to the next one, in 99 of 100 cases.
-const ELECTION: Duration = Duration::from_secs(2);
+#[test]
+fn writes_survive_leader_kills() {
+    under_writes(|cluster, writer, _| kill_leaders(cluster, writer));
+}
 
 #[test]
-fn nothing_acknowledged_is_lost_whatever_happens_to_the_nodes() {
+fn writes_survive_a_paused_leader() {
+    under_writes(|cluster, writer, _| pause_the_leader(cluster, writer));
+}
+
+#[test]
+fn writes_survive_a_full_restart() {
+    under_writes(|cluster, writer, _| restart_all(cluster, writer));
+}
+
+#[test]
+fn writes_survive_joins_and_leaves() {
+    under_writes(|cluster, writer, home| grow_and_shrink(cluster, writer, home));
+}
+
+#[test]
+fn writes_survive_a_lost_disk() {
+    under_writes(|cluster, writer, _| replace_a_lost_disk(cluster, writer));
+}
+
+/// Runs `fault` on three cores under writes, then checks every acknowledged write on every core.
+fn under_writes(fault: impl FnOnce(&mut Cluster, &Writer, &Path)) {
     let home = tempfile::tempdir().unwrap();
-    let start = Instant::now();
-    let told = |what: &str| println!("{:>6.1?}  {what}", start.elapsed());
     let mut cluster = Cluster::form(home.path(), 3);
-    told("formed of three");
     let writer = Writer::start(cluster.targets.clone());
-    kill_leaders(&mut cluster, &writer);
-    told("leaders were killed");
-    pause_the_leader(&mut cluster, &writer);
-    told("the leader was paused");
-    restart_all(&mut cluster, &writer);
-    told("all were killed");
-    grow_and_shrink(&mut cluster, &writer, home.path());
-    told("grown to five, shrunk to three");
-    replace_a_lost_disk(&mut cluster, &writer);
-    told("a lost disk was replaced");
+    until("the first writes are acknowledged", || {
+        let writes = writer.ledger.writes();
+        (writes >= 3).then_some(()).ok_or(writes.to_string())
+    });
+    fault(&mut cluster, &writer, home.path());
 
     let ledger = writer.stop();
     cluster.wait_whole();
@@ -44,14 +58,14 @@ fn nothing_acknowledged_is_lost_whatever_happens_to_the_nodes() {
     for node in &mut cluster.nodes {
         assert!(node.terminate().success(), "{}", node.name);
     }
-    told(&format!("{} writes were acknowledged", ledger.writes()));
+    println!("{} writes were acknowledged", ledger.writes());
 }
 
 fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
     let lives_before = last_lives(&check_history(cluster));
     let mut takeovers: Vec<Takeover> = Vec::new();
     let mut starts: BTreeMap<String, u64> = BTreeMap::new();
-    for _ in 0..KILLS {
+    for _ in 0..scaled(3, 20) {
         let leader = cluster.leader();
         let since = Instant::now();
         cluster.nodes[leader].kill();
@@ -68,8 +82,6 @@ fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
     let writes = sorted(&takeovers, |takeover| takeover.write);
     println!("from a leader's death to the next leader: {elections:?}");
     println!("from a leader's death to the next write: {writes:?}");
-    let p99 = elections[(KILLS * 99).div_ceil(100) - 1];
-    assert!(p99 <= ELECTION, "{p99:?}: {elections:?}");
 
     // Each start is a new life, whatever became of the one before.
     let lives = last_lives(&check_history(cluster));

@@ -4,10 +4,12 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
 use quorate_admin::api::{ClusterStatus, Code, HistoryEvent, Phase, Problem, WorkKind};
+use rustix::process::Signal;
 use tokio::task::spawn_blocking;
 
 use crate::common::scripted_node::status;
 use crate::common::{Served, finished, step};
+use crate::support::signal;
 
 #[tokio::test]
 async fn status_as_a_table_and_as_json() {
@@ -192,11 +194,7 @@ async fn ctrl_c_leaves_the_work_to_the_node() {
         let mut line = String::new();
         stdout.read_line(&mut line).unwrap();
         assert_eq!(line, "learner\n");
-        let pid = child.id().to_string();
-        let kill = std::process::Command::new("kill")
-            .args(["-INT", &pid])
-            .status();
-        assert!(kill.unwrap().success());
+        signal(child.id(), Signal::INT);
         let mut stderr = String::new();
         child
             .stderr

@@ -107,36 +107,66 @@ fn leave_with_a_crash(of_leader: bool, point: &'static str) {
 }
 
 #[test]
-fn the_joiner_dies() {
-    for point in [
-        "JoinIntended",
-        "JoinAdmitted",
-        "JoinStoreMade",
-        "JoinSwitched",
-        "JoinAnnounced",
-        "JoinVoting",
-    ] {
-        join_with_a_crash(true, point);
-    }
+fn joiner_crashes_at_join_intended() {
+    join_with_a_crash(true, "JoinIntended");
 }
 
 #[test]
-fn the_core_that_was_asked_dies() {
-    for point in ["AdmitProposing", "AdmitCommitted", "TierChanged"] {
-        join_with_a_crash(false, point);
-    }
+fn joiner_crashes_at_join_admitted() {
+    join_with_a_crash(true, "JoinAdmitted");
 }
 
 #[test]
-fn the_leaver_dies() {
-    for point in ["LeaveHandedOver", "LeaveRemoved"] {
-        leave_with_a_crash(true, point);
-    }
+fn joiner_crashes_at_join_store_made() {
+    join_with_a_crash(true, "JoinStoreMade");
 }
 
 #[test]
-fn the_leader_dies_while_another_leaves() {
-    for point in ["LeaveMarked", "TierChanged"] {
-        leave_with_a_crash(false, point);
-    }
+fn joiner_crashes_at_join_switched() {
+    join_with_a_crash(true, "JoinSwitched");
+}
+
+#[test]
+fn joiner_crashes_at_join_announced() {
+    join_with_a_crash(true, "JoinAnnounced");
+}
+
+#[test]
+fn joiner_crashes_at_join_voting() {
+    join_with_a_crash(true, "JoinVoting");
+}
+
+#[test]
+fn admitting_core_crashes_at_admit_proposing() {
+    join_with_a_crash(false, "AdmitProposing");
+}
+
+#[test]
+fn admitting_core_crashes_at_admit_committed() {
+    join_with_a_crash(false, "AdmitCommitted");
+}
+
+#[test]
+fn admitting_core_crashes_at_tier_changed() {
+    join_with_a_crash(false, "TierChanged");
+}
+
+#[test]
+fn leaving_leader_crashes_at_leave_handed_over() {
+    leave_with_a_crash(true, "LeaveHandedOver");
+}
+
+#[test]
+fn leaving_leader_crashes_at_leave_removed() {
+    leave_with_a_crash(true, "LeaveRemoved");
+}
+
+#[test]
+fn leader_of_leaving_follower_crashes_at_leave_marked() {
+    leave_with_a_crash(false, "LeaveMarked");
+}
+
+#[test]
+fn leader_of_leaving_follower_crashes_at_tier_changed() {
+    leave_with_a_crash(false, "TierChanged");
 }

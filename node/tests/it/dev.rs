@@ -1,25 +1,48 @@
 //! `quorate dev`: a cluster in one command, and nothing left of it.
 
+use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_admin::api::ClusterStatus;
 use rustix::process::Signal;
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::common::{Ended, end, quorate, run};
+use crate::support::ports::free_port;
 use crate::support::signal;
 use crate::support::wait::until;
 
-/// One at a time: all of them look for the same ports first, and one that
-/// comes back could find its ports taken by another.
-static SERIAL: Mutex<()> = Mutex::new(());
+/// Serializes, across processes, the tests in which `quorate dev` chooses its own ports.
+fn lock_default_ports() -> File {
+    let name = format!(
+        "quorate-dev-ports-{}.lock",
+        rustix::process::getuid().as_raw()
+    );
+    let file = File::create(std::env::temp_dir().join(name)).unwrap();
+    file.lock().unwrap();
+    file
+}
 
-fn alone() -> MutexGuard<'static, ()> {
-    SERIAL.lock().unwrap_or_else(PoisonError::into_inner)
+/// A directory for `--dir` whose plan assigns reserved ports to `cores` cores and one replicant.
+fn planned(cores: usize) -> TempDir {
+    let node = |name: &str| json!({"name": name, "transport_port": free_port(), "admin_port": free_port()});
+    let cores: Vec<_> = (1..=cores)
+        .map(|number| node(&format!("core{number}")))
+        .collect();
+    let mut replicant = node("rep1");
+    replicant["mqtt_port"] = free_port().into();
+    let plan = json!({"cores": cores, "replicants": [replicant]});
+    let home = tempfile::tempdir().unwrap();
+    std::fs::write(home.path().join("dev.json"), plan.to_string()).unwrap();
+    home
+}
+
+fn path(home: &TempDir) -> &str {
+    home.path().to_str().unwrap()
 }
 
 struct Dev {
@@ -114,7 +137,12 @@ impl Dev {
             .map(|entry| entry.unwrap().path())
             .collect();
         assert!(left.is_empty(), "{left:?}");
-        (output.status, String::from_utf8(output.stderr).unwrap())
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        // Another broker on this machine may be listening on 1883.
+        let lines = stderr
+            .split_inclusive('\n')
+            .filter(|line| !line.contains("has the MQTT port"));
+        (output.status, lines.collect())
     }
 }
 
@@ -150,7 +178,7 @@ fn shell(line: &str) -> Ended {
 
 #[test]
 fn it_comes_up_and_goes_without_a_trace() {
-    let _alone = alone();
+    let _ports = lock_default_ports();
     for (arguments, names) in [
         (&[][..], &["core1", "core2", "core3", "rep1", "rep2"][..]),
         (&["--replicants", "0"], &["core1", "core2", "core3"]),
@@ -165,9 +193,14 @@ fn comes_and_goes(arguments: &[&str], expected: &[&str]) {
     let names = rows.iter().map(|row| row.name.split('@').next().unwrap());
     assert_eq!(names.collect::<Vec<_>>(), expected);
     for row in &rows {
-        let status = status(&row.dir);
-        assert_eq!((status.quorum.alive, status.quorum.voters), (3, 3));
-        assert_eq!(status.this_node.name, row.name);
+        until("all cores respond", || {
+            let status = status(&row.dir);
+            assert_eq!(status.this_node.name, row.name);
+            assert_eq!(status.quorum.voters, 3);
+            (status.quorum.alive == 3)
+                .then_some(())
+                .ok_or(format!("{status:?}"))
+        });
     }
     let commands = dev.commands();
     assert_eq!(commands.len(), 3, "{commands:?}");
@@ -192,8 +225,8 @@ fn comes_and_goes(arguments: &[&str], expected: &[&str]) {
 
 #[test]
 fn its_nodes_do_not_outlive_it() {
-    let _alone = alone();
-    let mut dev = Dev::start(&["--cores", "2", "--replicants", "1"]);
+    let home = planned(2);
+    let mut dev = Dev::start(&["--dir", path(&home)]);
     let rows = dev.rows();
     assert_eq!(rows.len(), 3);
     dev.kill();
@@ -202,10 +235,15 @@ fn its_nodes_do_not_outlive_it() {
 
 #[test]
 fn a_node_that_dies_is_told_of_and_not_restarted() {
-    let _alone = alone();
-    let dev = Dev::start(&["--cores", "3", "--replicants", "1"]);
+    let home = planned(3);
+    let dev = Dev::start(&["--dir", path(&home)]);
     let rows = dev.rows();
     signal(rows[1].pid, Signal::KILL);
+    let pid = rustix::process::Pid::from_raw(rows[1].pid as i32).unwrap();
+    until("the process is reaped", || {
+        let is_gone = rustix::process::test_kill_process(pid).is_err();
+        is_gone.then_some(()).ok_or("it exists".to_owned())
+    });
     until("the others notice", || {
         let status = status(&rows[0].dir);
         (status.quorum.alive == 2)
@@ -221,7 +259,7 @@ fn a_node_that_dies_is_told_of_and_not_restarted() {
 
 #[test]
 fn a_kept_cluster_comes_back_and_grows() {
-    let _alone = alone();
+    let _ports = lock_default_ports();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("kept here").display().to_string();
     let mut cluster_id = None;
@@ -253,18 +291,19 @@ fn a_kept_cluster_comes_back_and_grows() {
 
 #[test]
 fn all_nodes_can_be_told_something() {
-    let _alone = alone();
-    let dev = Dev::start(&["--cores", "1", "--set", "log.level=debug"]);
+    let home = planned(1);
+    let dev = Dev::start(&["--dir", path(&home), "--set", "log.level=debug"]);
     let rep1 = &dev.rows()[1].dir;
     let log = std::fs::read_to_string(rep1.join("node.log")).unwrap();
     assert!(log.contains("DEBUG"), "{log}");
     drop(dev);
+    let home = planned(1);
     for (set, told) in [
         ("node.name=a@b", "gives each node its own"),
         ("mqtt.max_qos=7", "mqtt.max_qos"),
         ("mqtt.nothing=1", "mqtt.nothing"),
     ] {
-        let ended = run(&["dev", "--set", set]);
+        let ended = run(&["dev", "--dir", path(&home), "--set", set]);
         assert!([64, 78].contains(&ended.code), "{ended:?}");
         assert!(ended.stderr.contains(told), "{ended:?}");
     }
@@ -272,8 +311,7 @@ fn all_nodes_can_be_told_something() {
 
 #[test]
 fn a_node_that_can_not_start_ends_it_all() {
-    let _alone = alone();
-    let home = tempfile::tempdir().unwrap();
+    let home = planned(2);
     let dir = home.path().display().to_string();
     let (ended, _) = Dev::start(&["--cores", "2", "--dir", &dir]).interrupt();
     assert!(ended.success());

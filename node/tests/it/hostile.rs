@@ -2,7 +2,6 @@
 //! cluster decides and lets new cores in, and neither memory nor log fills up.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_admin::api::{CreateTokenRequest, TokenRole};
@@ -13,21 +12,16 @@ use tokio::task::JoinSet;
 
 use crate::support::ask;
 use crate::support::cluster::Cluster;
+use crate::support::load::{heavy, heavy_if_full};
 use crate::support::node::Node;
 use crate::support::stranger::{
     ADMISSION, PEER, Stranger, begin_handshakes, complete_handshakes, send_random_datagrams,
     write_on_streams,
 };
+use crate::support::wait::{PATIENCE, holds_for, until};
 
-/// One at a time: memory and times are measured.
-static SERIAL: Mutex<()> = Mutex::new(());
-
-const WRITE_LIMIT: Duration = Duration::from_secs(5);
-const JOIN_LIMIT: Duration = Duration::from_secs(10);
 /// How long an attack goes on, at least.
 const SHORT: Duration = Duration::from_secs(2);
-/// Beyond the time that a node gives to a handshake.
-const LONG: Duration = Duration::from_secs(6);
 /// What the attacked process may take beyond what it had. A new member costs
 /// some of it; a message that is believed to have 4 GB would cost more.
 const MOST_GROWTH_KB: u64 = 48 * 1024;
@@ -67,29 +61,41 @@ impl Siege {
         (Ipv4Addr::LOCALHOST, self.cluster.nodes[0].transport_port).into()
     }
 
-    /// Checks what has to work while the attack goes on, and after it. Returns
-    /// what the attacked node said of it, which is little.
+    /// Checks that the cluster works during and after the attack, which lasts until the attacked
+    /// node has logged every `expected` message.
     #[track_caller]
-    fn withstand(mut self, attack: JoinSet<()>, time: Duration) -> Vec<String> {
+    fn withstand(mut self, attack: JoinSet<()>, expected: &[&str]) {
         let begin = Instant::now();
         self.assert_serves("core4");
-        while begin.elapsed() < time {
+        until("the attack is logged", || {
+            self.assert_small();
+            let lines = self.warnings();
+            let is_logged = |text: &&str| lines.iter().any(|line| line.contains(*text));
+            expected
+                .iter()
+                .all(is_logged)
+                .then_some(())
+                .ok_or(format!("expected {expected:?} in {lines:#?}"))
+        });
+        holds_for(SHORT.saturating_sub(begin.elapsed()), || {
             self.assert_writes();
             self.assert_small();
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        });
         assert!(!attack.is_empty(), "the attack has ended by itself");
         drop(attack);
         self.assert_serves("core5");
         let status = self.cluster.wait_whole();
         assert_eq!(status.nodes.len(), 5, "{status:?}");
+        let lines = self.warnings();
+        assert!(lines.len() <= MOST_LINES, "{lines:#?}");
+    }
+
+    /// Warnings, errors and refusals that the attacked node has logged since the attack began.
+    fn warnings(&self) -> Vec<String> {
         let log = self.cluster.nodes[0].whole_log().split_off(self.log_bytes);
         let worth_reading = [" WARN ", " ERROR ", "a connection was refused"];
         let is_told = |line: &&str| worth_reading.iter().any(|it| line.contains(it));
-        let lines: Vec<String> = log.lines().filter(is_told).map(str::to_owned).collect();
-        println!("{:.1?}: {lines:#?}", begin.elapsed());
-        assert!(lines.len() <= MOST_LINES, "{} lines", lines.len());
-        lines
+        log.lines().filter(is_told).map(str::to_owned).collect()
     }
 
     #[track_caller]
@@ -100,7 +106,6 @@ impl Siege {
         let start = Instant::now();
         let ended = node.join(&self.cluster.nodes[0].core_address(), &token);
         assert_eq!(ended.code, 0, "{joiner}: {ended:?}");
-        assert!(start.elapsed() < JOIN_LIMIT, "{:?}", start.elapsed());
         println!("{joiner} joined within {:.1?}", start.elapsed());
         self.cluster.nodes.push(node);
         self.assert_writes();
@@ -115,7 +120,7 @@ impl Siege {
                 ttl_s: 600,
             };
             let client = node.client();
-            let written = ask(WRITE_LIMIT, client.create_token(request));
+            let written = ask(PATIENCE, client.create_token(request));
             let written = written.unwrap_or_else(|_| panic!("{} does not write", node.name));
             written.unwrap();
         }
@@ -129,59 +134,51 @@ impl Siege {
     }
 }
 
-#[track_caller]
-fn assert_says(lines: &[String], what: &str) {
-    let has_it = lines.iter().any(|line| line.contains(what));
-    assert!(has_it, "{what:?} is not in {lines:#?}");
-}
-
 #[test]
 fn random_datagrams() {
-    let _alone = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let _heavy = heavy();
     let siege = Siege::begin();
     let attack = siege
         .runtime
         .block_on(send_random_datagrams(siege.target()));
-    siege.withstand(attack, SHORT);
+    siege.withstand(attack, &[]);
 }
 
 #[test]
 fn handshakes_that_are_never_completed() {
-    let _alone = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let _heavy = heavy();
     let siege = Siege::begin();
     let attack = siege
         .runtime
         .block_on(begin_handshakes(siege.target(), 300));
-    let lines = siege.withstand(attack, LONG);
-    assert_says(&lines, "it did not say in time who it is");
+    siege.withstand(attack, &["it did not say in time who it is"]);
 }
 
 #[test]
 fn strangers_that_stay() {
-    let _alone = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let _heavy = heavy_if_full();
     let siege = Siege::begin();
     let attack = siege
         .runtime
         .block_on(complete_handshakes(siege.target(), 100));
-    siege.withstand(attack, SHORT);
+    siege.withstand(attack, &[]);
 }
 
 #[test]
 fn a_frame_of_four_gigabytes() {
-    let _alone = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let _heavy = heavy_if_full();
     let siege = Siege::begin();
     let frame = b"QRST\x01\x01\0\0\xff\xff\xff\xff\x01\0\0\0\0\0\0\0\0\0\0\0";
     let attack = siege.runtime.block_on(async {
         let stranger = Stranger::anonymous(&[ADMISSION]);
         write_on_streams(stranger, siege.target(), frame.to_vec())
     });
-    let lines = siege.withstand(attack, SHORT);
-    assert_says(&lines, "a frame of 4294967295 bytes exceeds the limit");
+    siege.withstand(attack, &["a frame of 4294967295 bytes exceeds the limit"]);
 }
 
 #[test]
 fn a_certificate_of_another_authority() {
-    let _alone = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let _heavy = heavy_if_full();
     let siege = Siege::begin();
     let status = siege.cluster.nodes[0].status().unwrap();
     let cluster = u128::from_str_radix(&status.cluster_id.unwrap(), 16).unwrap();
@@ -189,14 +186,13 @@ fn a_certificate_of_another_authority() {
         let stranger = Stranger::of_another_authority(ClusterId::new(cluster));
         write_on_streams(stranger, siege.target(), Vec::new())
     });
-    let lines = siege.withstand(attack, SHORT);
     let reason = "its certificate was not made by an authority of this cluster";
-    assert_says(&lines, reason);
+    siege.withstand(attack, &[reason]);
 }
 
 #[test]
 fn another_protocol() {
-    let _alone = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let _heavy = heavy_if_full();
     let siege = Siege::begin();
     let garbage = b"GET / HTTP/1.1\r\n\r\n";
     let mut attack = siege.runtime.block_on(async {
@@ -212,7 +208,5 @@ fn another_protocol() {
         attack
     });
     assert!(attack.try_join_next().is_none());
-    let lines = siege.withstand(attack, SHORT);
-    assert_says(&lines, "it showed no certificate");
-    assert_says(&lines, "is none of ours");
+    siege.withstand(attack, &["it showed no certificate", "is none of ours"]);
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use quinn::{Connection, RecvStream, SendStream};
 use rustls_pki_types::CertificateDer;
 
-use crate::support::node::Node;
+use crate::support::node::{FAST_TIMING, Node};
 use crate::support::ports::free_port;
 use crate::support::stranger::Stranger;
 use crate::support::wait::until;
@@ -44,6 +44,7 @@ fn write_certificate(home: &Path) -> CertificateDer<'static> {
 fn start(home: &Path, target: SocketAddr) -> Node {
     let mut node = Node::new(home, "broker1");
     node.sets = vec![
+        FAST_TIMING.to_owned(),
         "listeners.tcp.default.enabled=false".to_owned(),
         format!("listeners.quic.some.bind={target}"),
         format!("listeners.quic.some.cert={}", home.join(CERT).display()),

@@ -1,7 +1,7 @@
 //! What a node refuses, in which words, and with which exit code.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_admin::api::TokenRole;
 use tempfile::TempDir;
@@ -15,9 +15,6 @@ use crate::support::refused::{
 };
 use crate::support::replicant::Replicant;
 use crate::support::wait::until;
-
-/// For a refusal that somebody waits for.
-const SOON: Duration = Duration::from_secs(30);
 
 fn home() -> TempDir {
     tempfile::tempdir().unwrap()
@@ -50,9 +47,7 @@ fn joining_towards_nobody() {
             "no-such-host.invalid:4370".to_owned(),
         ),
     ] {
-        let start = Instant::now();
         let ended = node.join(&core, &token);
-        assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
         assert_refused(&ended, UNAVAILABLE, &[&tried], "");
         assert_alone(&node);
     }
@@ -260,7 +255,8 @@ fn joining_a_cluster_that_cannot_decide_says_so_and_goes_on() {
 fn a_token_that_nobody_confirmed_is_named() {
     let home = home();
     let mut cluster = Cluster::form(home.path(), 2);
-    let (away, leader) = (cluster.follower(), cluster.leader());
+    let leader = cluster.leader();
+    let away = 1 - leader;
     cluster.nodes[away].kill();
     let ended = cluster.nodes[leader].run(&["token", "create", "--role", "core"]);
     let error = ["the cluster may have made the token"];

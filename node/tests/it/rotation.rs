@@ -1,20 +1,18 @@
 //! The change of the certificate authority, while one of the cores is away.
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
+use quorate_model::timing::Timing;
 use rustls_pki_types::CertificateDer;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::refused::{NOT_ALLOWED, TRY_AGAIN, assert_refused};
 use crate::support::stranger::{ADMISSION, Stranger};
-use crate::support::wait::until;
+use crate::support::wait::{holds_for, until};
 
 const ROTATE: [&str; 2] = ["cluster", "rotate-ca"];
 const FINISH: [&str; 3] = ["cluster", "rotate-ca", "--finish"];
-/// Several times what a core takes to notice a new authority.
-const WHILE: Duration = Duration::from_secs(4);
 
 /// The serial of the authority that signed what the node shows to strangers.
 fn authority_of(node: &Node) -> u32 {
@@ -55,10 +53,11 @@ fn it_waits_for_who_is_away() {
     let ended = cluster.nodes[asked].run(&ROTATE);
     let error = ["two certificate authorities are trusted already"];
     assert_refused(&ended, NOT_ALLOWED, &error, "rotate-ca --finish");
-    std::thread::sleep(WHILE);
-    for node in cluster.others(away) {
-        assert_eq!(authority_of(node), 1, "{} did not wait", node.name);
-    }
+    holds_for(3 * Timing::DEFAULT.certificate_check, || {
+        for node in cluster.others(away) {
+            assert_eq!(authority_of(node), 1, "{} did not wait", node.name);
+        }
+    });
     let ended = cluster.nodes[asked].run(&FINISH);
     let name = cluster.nodes[away].name.clone();
     let error = ["the old certificate authority is still needed by", &name];

@@ -103,12 +103,13 @@ fn check(keeps: &str) {
         let found = besieged.node.metric("quorate_log_dropped_total");
         (found == dropped).then_some(()).ok_or(found.to_string())
     });
-    publish(MESSAGES);
 
     let mut absentee = Client::open(besieged.mqtt, VERSION);
     absentee.send(&Packet::Connect(lasting("absentee")));
     let connack = absentee.expect();
     assert_eq!((connack.first, &connack.body[..]), (0x20, &[1, 0][..]));
+    // Published after the reconnect, so that the quota cannot drop another message.
+    publish(MESSAGES);
     // An older one would come before the last of its publisher.
     let found = (0..=KEPT).map(|_| {
         let received = absentee.expect();

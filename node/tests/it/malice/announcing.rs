@@ -1,12 +1,12 @@
 //! Packets of which much is announced and little comes.
 
+use crate::support::load::scaled;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
 use super::besieged::{BASE_MB, Besieged};
 use super::client::{Client, encoded};
 
-const CONNECTIONS: usize = 5_000;
 /// What is sent of each packet.
 const SENT: usize = 4 * 1024;
 /// The largest that a packet can be.
@@ -15,6 +15,10 @@ const PACKET_TOO_LARGE: u8 = 0x95;
 const QUOTA_EXCEEDED: u8 = 0x97;
 /// A message of 1 MB without its own header, so far.
 const LARGE: [u8; 3] = [0xfb, 0xff, 0x3f];
+
+fn connections() -> usize {
+    scaled(500, 5_000)
+}
 
 fn begun(first: u8, length: &[u8], begin: &[u8]) -> Vec<u8> {
     let mut bytes = [&[first], length, begin].concat();
@@ -46,7 +50,7 @@ fn first_packets_of_256_mb() {
         &Packet::Connect(Connect::new(Version::V5, "c")),
     );
     let bytes = begun(0x10, &LARGEST, &connect[2..]);
-    let streams = besieged.connections(CONNECTIONS);
+    let streams = besieged.connections(connections());
     let clients = streams.into_iter().map(|stream| {
         let mut client = Client::over(stream, Version::V5);
         let _ = client.try_send(&bytes);
@@ -57,7 +61,7 @@ fn first_packets_of_256_mb() {
         assert_eq!(client.expect_end(), None);
     }
     besieged.assert_serves();
-    besieged.assert_within("5,000 first packets of 256 MB", 64);
+    besieged.assert_within("first packets of 256 MB", 64);
 }
 
 /// A client that is in costs its session, its claim in the cluster's state, in the log and
@@ -65,7 +69,7 @@ fn first_packets_of_256_mb() {
 #[test]
 fn messages_of_256_mb() {
     let mut besieged = Besieged::start(&[]);
-    let mut clients = clients(&besieged, CONNECTIONS);
+    let mut clients = clients(&besieged, connections());
     let bytes = begun(0x30, &LARGEST, &[0, 1, b't', 0]);
     for client in &mut clients {
         let _ = client.try_send(&bytes);
@@ -74,7 +78,7 @@ fn messages_of_256_mb() {
         assert_eq!(client.expect_end(), Some(PACKET_TOO_LARGE));
     }
     besieged.assert_serves();
-    besieged.assert_within("5,000 messages of 256 MB", BASE_MB + 20);
+    besieged.assert_within("messages of 256 MB", BASE_MB + 20);
 }
 
 /// What has come of a packet that may be sent is kept, in memory of twice that size at
@@ -82,14 +86,14 @@ fn messages_of_256_mb() {
 #[test]
 fn messages_that_may_be_sent_and_do_not_come() {
     let mut besieged = Besieged::start(&[]);
-    let mut clients = clients(&besieged, CONNECTIONS);
+    let mut clients = clients(&besieged, connections());
     let bytes = begun(0x30, &LARGE, &[0, 1, b't', 0]);
     for client in &mut clients {
         client.try_send(&bytes).unwrap();
     }
     besieged.assert_serves();
     let sent = (clients.len() * SENT) as u64 / (1024 * 1024);
-    besieged.assert_within("5,000 messages of 1 MB", BASE_MB + 20 + 2 * sent);
+    besieged.assert_within("messages of 1 MB", BASE_MB + 20 + 2 * sent);
     drop(clients);
     besieged.wait_alone();
     besieged.assert_serves();

@@ -1,24 +1,19 @@
 //! A node under attack, and what it takes meanwhile.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Packet;
 use quorate_mqtt::version::Version;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
 
 use super::client::{Client, connect, message};
+use crate::support::load::{HeavyGuard, heavy, heavy_if_full, scaled};
 use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::until;
 
-/// One at a time: memory is measured, and descriptors are few.
-static SERIAL: Mutex<()> = Mutex::new(());
-
-/// For what is neither an attacking connection nor its other end.
-const SPARE_FILES: usize = 300;
 /// What a node takes for its store and its log when many clients come and go, whoever
 /// they are, and what the allocator keeps back.
 pub(crate) const BASE_MB: u64 = 12;
@@ -32,7 +27,7 @@ pub(crate) struct Besieged {
     _home: TempDir,
     before_kb: u64,
     files: usize,
-    _alone: MutexGuard<'static, ()>,
+    _heavy: Option<HeavyGuard>,
 }
 
 impl Besieged {
@@ -44,8 +39,16 @@ impl Besieged {
     }
 
     pub(crate) fn start_in(home: TempDir, sets: Vec<String>) -> Self {
-        let alone = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
-        raise_open_files();
+        Self::launch(home, sets, heavy_if_full())
+    }
+
+    /// For an attack that saturates a CPU even without `TEST_FULL`.
+    pub(crate) fn start_heavy(sets: &[&str]) -> Self {
+        let sets = sets.iter().map(ToString::to_string).collect();
+        Self::launch(tempfile::tempdir().unwrap(), sets, Some(heavy()))
+    }
+
+    fn launch(home: TempDir, sets: Vec<String>, guard: Option<HeavyGuard>) -> Self {
         let mut node = Node::new(home.path(), "node");
         let mqtt = local(free_port());
         node.sets = vec![
@@ -65,7 +68,7 @@ impl Besieged {
             _home: home,
             before_kb: 0,
             files: 0,
-            _alone: alone,
+            _heavy: guard,
         };
         besieged.assert_serves();
         besieged.settle();
@@ -163,22 +166,14 @@ pub(crate) fn local(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// As many of them as this process, and the node that inherits its limit, may have.
+/// Caps a connection count at this test's share of the open file limit. Half the limit is left to
+/// other tests; the rest serves eight concurrent attacks, or one at full size.
 pub(crate) fn allowed(wanted: usize) -> usize {
     let limit = getrlimit(Resource::Nofile).current;
     let limit = limit.map_or(usize::MAX, |limit| limit as usize);
-    let allowed = wanted.min(limit.saturating_sub(SPARE_FILES));
+    let allowed = wanted.min(limit / 2 / scaled(8, 1));
     if allowed < wanted {
         println!("{allowed} instead of {wanted} connections: of files, {limit} may be open");
     }
     allowed
-}
-
-fn raise_open_files() {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let raised = Rlimit {
-        current: maximum,
-        maximum,
-    };
-    setrlimit(Resource::Nofile, raised).unwrap();
 }

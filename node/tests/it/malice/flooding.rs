@@ -12,6 +12,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::besieged::{BASE_MB, Besieged};
 use super::client::{Client, encoded, id, message};
+use crate::support::load::scaled;
 use crate::support::wait::PATIENCE;
 
 const MB: usize = 1024 * 1024;
@@ -62,7 +63,7 @@ fn publish_deaf(address: SocketAddr, qos: QoS) -> usize {
 
 #[track_caller]
 fn check_deaf_publisher(qos: QoS) {
-    let mut besieged = Besieged::start(&[]);
+    let mut besieged = Besieged::start_heavy(&[]);
     let sent = publish_deaf(besieged.mqtt, qos);
     println!("{qos:?}: {sent} bytes were taken");
     assert!(sent < FLOOD_MB * MB, "it goes on reading");
@@ -86,9 +87,8 @@ fn a_publisher_of_qos_2_that_never_reads_its_acknowledgements() {
 fn check_deaf_subscribers(qos: QoS) {
     const SUBSCRIBERS: usize = 10;
     const PAYLOAD: [u8; 1000] = [b'x'; 1000];
-    const MESSAGES: usize = 30_000;
     const WINDOW: usize = 500;
-    let mut besieged = Besieged::start(&[]);
+    let mut besieged = Besieged::start_heavy(&[]);
     let deaf: Vec<Client> = (0..SUBSCRIBERS)
         .map(|number| {
             let version = [Version::V3_1_1, Version::V5][number % 2];
@@ -105,7 +105,7 @@ fn check_deaf_subscribers(qos: QoS) {
         })
         .collect();
     let mut publisher = Client::let_in(besieged.mqtt, Version::V3_1_1, "publisher");
-    for _ in 0..MESSAGES / WINDOW {
+    for _ in 0..scaled(10_000, 30_000) / WINDOW {
         let mut bytes = Vec::new();
         for number in 1..=WINDOW {
             let mut publish = message("flood", qos, &PAYLOAD);
@@ -145,8 +145,7 @@ fn subscribers_of_qos_1_that_never_read() {
 /// much more than what is sent.
 #[test]
 fn short_messages_of_a_long_topic() {
-    const MESSAGES: usize = 20_000;
-    let mut besieged = Besieged::start(&["mqtt.max_topic_levels=65535", "broker.threads=4"]);
+    let mut besieged = Besieged::start_heavy(&["mqtt.max_topic_levels=65535", "broker.threads=4"]);
     let long = "t".repeat(65_535);
     let mut subscribers: Vec<_> = (0..8)
         .map(|number| {
@@ -163,12 +162,12 @@ fn short_messages_of_a_long_topic() {
             ..message(&long, QoS::AtMostOnce, b"")
         };
         client.send(&Packet::Publish(set));
-        let bytes = [first, 6, 0, 0, 3, 0x23, 0, 1].repeat(MESSAGES);
+        let bytes = [first, 6, 0, 0, 3, 0x23, 0, 1].repeat(scaled(4_000, 20_000));
         client.try_send(&bytes).unwrap();
         client.send(&Packet::PingReq);
         assert_eq!(client.expect().first, 0xd0);
     }
     besieged.assert_serves();
     subscribers.clear();
-    besieged.assert_within("20,000 short messages of a long topic", BASE_MB + 80);
+    besieged.assert_within("short messages of a long topic", BASE_MB + 80);
 }

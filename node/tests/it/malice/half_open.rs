@@ -1,5 +1,6 @@
 //! Sockets that are opened, and not much more.
 
+use crate::support::load::scaled;
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 
@@ -10,7 +11,9 @@ use socket2::SockRef;
 use super::besieged::{BASE_MB, Besieged, allowed};
 use super::client::{connect, encoded};
 
-const CONNECTIONS: usize = 1_000;
+fn connections() -> usize {
+    scaled(200, 1_000)
+}
 
 fn connect_bytes(number: usize) -> Vec<u8> {
     let id = format!("half-open-{number}");
@@ -40,7 +43,7 @@ fn say_that_it_was_all(stream: &TcpStream) {
 fn check(what: &str, stays: bool, act: impl Fn(&mut TcpStream, usize)) {
     let mut besieged = Besieged::start(&["listeners.tcp.default.first_packet_timeout=2s"]);
     let mut kept = Vec::new();
-    for number in 0..allowed(CONNECTIONS) {
+    for number in 0..allowed(connections()) {
         let mut stream = connect(besieged.mqtt);
         act(&mut stream, number);
         kept.extend(stays.then_some(stream));
@@ -55,12 +58,12 @@ fn check(what: &str, stays: bool, act: impl Fn(&mut TcpStream, usize)) {
 
 #[test]
 fn who_says_nothing() {
-    check("1,000 silent sockets", true, |_, _| ());
+    check("silent sockets", true, |_, _| ());
 }
 
 #[test]
 fn who_says_half_a_connect() {
-    check("1,000 halves of a CONNECT", true, |stream, number| {
+    check("halves of a CONNECT", true, |stream, number| {
         let bytes = connect_bytes(number);
         say(stream, &bytes[..bytes.len() / 2]);
     });
@@ -68,7 +71,7 @@ fn who_says_half_a_connect() {
 
 #[test]
 fn who_says_half_a_connect_and_that_it_was_all() {
-    check("1,000 halves with an end", true, |stream, number| {
+    check("halves with an end", true, |stream, number| {
         let bytes = connect_bytes(number);
         say(stream, &bytes[..bytes.len() / 2]);
         say_that_it_was_all(stream);
@@ -77,7 +80,7 @@ fn who_says_half_a_connect_and_that_it_was_all() {
 
 #[test]
 fn who_connects_and_says_that_it_was_all() {
-    check("1,000 CONNECT with an end", true, |stream, number| {
+    check("CONNECT with an end", true, |stream, number| {
         say(stream, &connect_bytes(number));
         say_that_it_was_all(stream);
     });
@@ -86,14 +89,14 @@ fn who_connects_and_says_that_it_was_all() {
 /// Its keep alive is a second.
 #[test]
 fn who_connects_and_falls_silent() {
-    check("1,000 CONNECT and silence", true, |stream, number| {
+    check("CONNECT and silence", true, |stream, number| {
         say(stream, &connect_bytes(number));
     });
 }
 
 #[test]
 fn who_vanishes() {
-    check("1,000 resets", false, |stream, number| {
+    check("resets", false, |stream, number| {
         let bytes = connect_bytes(number);
         let said = [0, bytes.len() / 2, bytes.len()][number % 3];
         say(stream, &bytes[..said]);

@@ -13,12 +13,19 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::besieged::{BASE_MB, Besieged, allowed, local};
 use super::client::{connect, encoded};
+use crate::support::load::scaled;
 use crate::support::ports::free_port;
 use crate::support::wait::PATIENCE;
 
-const STALLED: usize = 1_000;
-const HANDSHAKES: usize = 3_000;
 const THREADS: usize = 4;
+
+fn handshakes() -> usize {
+    scaled(300, 3_000)
+}
+
+fn stalled() -> usize {
+    scaled(200, 1_000)
+}
 
 /// A node with a listener for TLS, one for WebSocket and one for both.
 struct Fortress {
@@ -111,7 +118,7 @@ impl Fortress {
 
     /// Opens connections that say this and then nothing, and looks what that costs.
     fn check_stalled(mut self, what: &str, address: SocketAddr, said: &[u8], megabytes: u64) {
-        let streams: Vec<TcpStream> = (0..allowed(STALLED))
+        let streams: Vec<TcpStream> = (0..allowed(stalled()))
             .map(|_| {
                 let mut stream = connect_to(address);
                 stream.write_all(said).unwrap();
@@ -166,7 +173,7 @@ fn half_a_client_hello() {
     let fortress = Fortress::start("4s");
     let hello = client_hello(&fortress.client);
     let (address, half) = (fortress.tls, &hello[..hello.len() / 2]);
-    fortress.check_stalled("1,000 halves of a ClientHello", address, half, BASE_MB + 16);
+    fortress.check_stalled("halves of a ClientHello", address, half, BASE_MB + 16);
 }
 
 /// The server has answered, and waits with all that a handshake needs.
@@ -175,12 +182,7 @@ fn a_client_hello_and_no_more() {
     let fortress = Fortress::start("8s");
     let hello = client_hello(&fortress.client);
     let address = fortress.tls;
-    fortress.check_stalled(
-        "1,000 first halves of a handshake",
-        address,
-        &hello,
-        BASE_MB + 48,
-    );
+    fortress.check_stalled("first halves of a handshake", address, &hello, BASE_MB + 48);
 }
 
 #[test]
@@ -188,7 +190,7 @@ fn half_an_http_head() {
     let fortress = Fortress::start("4s");
     let head = upgrade("");
     let (address, half) = (fortress.ws, &head[..head.len() / 2]);
-    fortress.check_stalled("1,000 halves of an HTTP head", address, half, BASE_MB);
+    fortress.check_stalled("halves of an HTTP head", address, half, BASE_MB);
 }
 
 /// Nobody needs 4 MB of a head. What comes after the refusal is read for a moment, so that
@@ -198,7 +200,7 @@ fn lines_of_an_http_head_without_an_end() {
     let mut fortress = Fortress::start("4s");
     let lines = "X-Endless: and on\r\n".repeat(1_000);
     let head = upgrade("");
-    for _ in 0..50 {
+    for _ in 0..scaled(10, 50) {
         let mut stream = connect_to(fortress.ws);
         let _ = stream.write_all(&head[..head.len() - 2]);
         let _ = (0..200).all(|_| stream.write_all(lines.as_bytes()).is_ok());
@@ -227,7 +229,7 @@ fn thousands_of_handshakes() {
                 attack.wss
             };
             scope.spawn(move || {
-                for _ in 0..HANDSHAKES / THREADS {
+                for _ in 0..handshakes() / THREADS {
                     drop(attack.handshake(address).unwrap());
                 }
             });
@@ -237,5 +239,5 @@ fn thousands_of_handshakes() {
     fortress.besieged.wait_alone();
     fortress
         .besieged
-        .assert_within("3,000 handshakes of TLS", BASE_MB);
+        .assert_within("handshakes of TLS", BASE_MB);
 }

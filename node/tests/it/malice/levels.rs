@@ -1,6 +1,7 @@
 //! Topics of as many levels as their bytes allow. A text has 65,535 bytes at most, so
 //! nobody can say more than 65,536 levels.
 
+use crate::support::load::scaled;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{
     Connect, FilterRequest, LastWill, Packet, Publish, Subscribe, SubscribeRequests,
@@ -12,7 +13,10 @@ use super::besieged::{BASE_MB, Besieged};
 use super::client::{Client, id, message};
 
 const VERSIONS: [Version; 2] = [Version::V3_1_1, Version::V5];
-const TURNS: usize = 50;
+
+fn turns() -> usize {
+    scaled(3, 50)
+}
 
 fn topic() -> String {
     "/".repeat(65_535)
@@ -22,7 +26,7 @@ fn topic() -> String {
 fn of_a_message() {
     let mut besieged = Besieged::start(&[]);
     let topic = topic();
-    for _ in 0..TURNS {
+    for _ in 0..turns() {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
             for retain in [false, true] {
                 let publish = Publish {
@@ -56,7 +60,7 @@ fn of_a_filter() {
         plus,
         format!("$share/g/{}", "/".repeat(60_000)),
     ];
-    for filter in (0..TURNS).flat_map(|_| &filters) {
+    for filter in (0..turns()).flat_map(|_| &filters) {
         for version in VERSIONS {
             let mut client = Client::let_in(besieged.mqtt, version, "client");
             let mut bytes = Vec::new();
@@ -85,7 +89,7 @@ fn of_a_filter() {
 fn of_a_will() {
     let mut besieged = Besieged::start(&[]);
     let topic = topic();
-    for version in (0..TURNS).flat_map(|_| VERSIONS) {
+    for version in (0..turns()).flat_map(|_| VERSIONS) {
         let connect = Connect {
             will: Some(LastWill {
                 topic: &topic,

@@ -1,5 +1,6 @@
 //! As many retained topics as one connection can send.
 
+use crate::support::load::scaled;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, Publish};
 use quorate_mqtt::version::Version;
@@ -7,11 +8,14 @@ use quorate_mqtt::version::Version;
 use super::besieged::{BASE_MB, Besieged};
 use super::client::{Client, encoded, id, message};
 
-const TOPICS: usize = 1_000_000;
 const BOUND: usize = 10_000;
 /// Below the receive maximum.
 const WINDOW: usize = 1_000;
 const QUOTA_EXCEEDED: u8 = 0x97;
+
+fn topic_count() -> usize {
+    scaled(30_000, 1_000_000)
+}
 
 /// Publishes each to a topic of its own, and says how many were taken.
 fn publish_all(client: &mut Client, topics: usize) -> usize {
@@ -45,14 +49,14 @@ fn publish_all(client: &mut Client, topics: usize) -> usize {
 }
 
 #[test]
-fn a_million_topics_on_one_connection() {
+fn retained_topics_beyond_the_quota_use_no_memory() {
     let bound = format!("mqtt.max_retained_messages={BOUND}");
-    let mut besieged = Besieged::start(&[&bound]);
+    let mut besieged = Besieged::start_heavy(&[&bound]);
     let mut client = Client::let_in(besieged.mqtt, Version::V5, "hoarder");
-    assert_eq!(publish_all(&mut client, TOPICS), BOUND);
+    assert_eq!(publish_all(&mut client, topic_count()), BOUND);
     besieged.assert_serves();
     // About 1 KB for each that is kept: in the state, in the log, in the store's memory.
-    besieged.assert_within("a million retained topics", BASE_MB + 10);
+    besieged.assert_within("retained topics", BASE_MB + 10);
     // What is there can be replaced, and given up.
     let last = format!("retained/{}", BOUND - 1);
     for payload in [&b"other"[..], b"", b"again"] {

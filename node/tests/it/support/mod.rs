@@ -1,6 +1,7 @@
 //! Real processes: nodes, clusters of them, and what is asked of them.
 
 pub(crate) mod cluster;
+pub(crate) mod load;
 pub(crate) mod node;
 pub(crate) mod ports;
 pub(crate) mod refused;

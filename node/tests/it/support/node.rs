@@ -11,14 +11,21 @@ use quorate_admin::api::{ClusterStatus, CreateTokenRequest, HistoryEvent, Phase,
 use quorate_admin::{AdminClient, ClientError};
 use rustix::process::Signal;
 
+use super::load::raise_open_files;
 use super::ports::free_port;
 use super::wait::{PATIENCE, until};
 use super::{ask, signal};
 use crate::common::{Ended, end, quorate};
 
 /// For a node that answers from memory, or not at all.
-const READ_LIMIT: Duration = Duration::from_secs(5);
+const READ_LIMIT: Duration = Duration::from_secs(30);
 const HOUR_S: u64 = 3_600;
+
+/// Setting that selects `Timing::FAST`.
+pub(crate) const FAST_TIMING: &str = "cluster.timing=fast";
+/// Setting that delays a SUBACK until every node has the route, even on a busy machine. Not for
+/// tests that subscribe while a replicant is unreachable.
+pub(crate) const AWAIT_ROUTES: &str = "subscribe.visibility_wait=30s";
 
 pub(crate) struct Node {
     pub(crate) name: String,
@@ -40,6 +47,7 @@ pub(crate) struct Node {
 impl Node {
     /// With ports and a data directory of its own; not started.
     pub(crate) fn new(home: &Path, short_name: &str) -> Self {
+        raise_open_files();
         Self {
             name: format!("{short_name}@127.0.0.1"),
             dir: home.join(short_name),

@@ -22,3 +22,17 @@ pub(crate) fn until<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -
         }
     }
 }
+
+/// Repeats the assertions in `check` for `period`, to show that something does not happen.
+/// A slow machine can weaken this check, but cannot make it fail.
+pub(crate) fn holds_for(period: Duration, mut check: impl FnMut()) {
+    let end = Instant::now() + period;
+    loop {
+        let is_last = Instant::now() >= end;
+        check();
+        if is_last {
+            return;
+        }
+        std::thread::sleep(5 * PERIOD);
+    }
+}

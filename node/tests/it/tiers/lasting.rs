@@ -279,6 +279,11 @@ impl<'a> Subscriber<'a> {
         member
     }
 
+    /// The message numbers received so far.
+    pub(crate) fn numbers(&self) -> Arc<Mutex<Numbers>> {
+        Arc::clone(&self.receipts.numbers)
+    }
+
     fn of(
         id: String,
         filter: &str,
@@ -347,7 +352,8 @@ impl<'a> Subscriber<'a> {
             let so_far = numbers.each_ref().map(Vec::len);
             drop(numbers);
             assert!(start.elapsed() < GIVES_UP, "only {so_far:?} have come");
-            if hops.is_some_and(|stays| entered.elapsed() > stays) {
+            // Wait for a first message, or a slow machine could reconnect forever without progress.
+            if is_resumed && hops.is_some_and(|stays| entered.elapsed() > stays) {
                 return Err(Gone);
             }
             let incoming = match self.connection.receive(Duration::from_millis(100))? {

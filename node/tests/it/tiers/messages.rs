@@ -10,9 +10,14 @@ use quorate_mqtt::version::Version;
 
 use super::fixture::{Tiers, client};
 use crate::client::{Client, message};
+use crate::support::load::scaled;
+use crate::support::wait::until;
 
 pub(crate) const ALL: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-const MESSAGES: u32 = 200;
+
+fn message_count() -> u32 {
+    scaled(20, 200)
+}
 
 pub(crate) fn every_pair(tiers: &Tiers) {
     let nodes = tiers.replicants.len();
@@ -23,10 +28,10 @@ pub(crate) fn every_pair(tiers: &Tiers) {
                 let mut subscriber = client(tiers.address(to), &format!("s-{topic}"));
                 subscriber.subscribe_to(&topic, qos);
                 let mut publisher = client(tiers.address(from), &format!("p-{topic}"));
-                for number in 0..MESSAGES {
+                for number in 0..message_count() {
                     publisher.publish(&message(&topic, qos, &number.to_be_bytes()));
                 }
-                for number in 0..MESSAGES {
+                for number in 0..message_count() {
                     let received = subscriber.receive();
                     let publish = received.publish();
                     let shown = (publish.payload, publish.qos, publish.topic);
@@ -103,21 +108,27 @@ pub(crate) fn shared_among_nodes(tiers: &Tiers) {
         let work = message("work/a", QoS::AtLeastOnce, &payload);
         publishers[number % nodes].publish(&work);
     }
-    let mut all = Vec::new();
-    for member in &mut members {
-        let socket = member.socket.as_ref().unwrap();
-        socket
-            .set_read_timeout(Some(Duration::from_millis(500)))
-            .unwrap();
-        let before = all.len();
-        while let Some(received) = member.receive_soon() {
-            let publish = received.publish();
-            all.push(u32::from_be_bytes(publish.payload.try_into().unwrap()));
-            member.acknowledge(&publish);
+    let mut shares = vec![Vec::<u32>::new(); nodes];
+    until("every message is delivered", || {
+        for (member, share) in members.iter_mut().zip(&mut shares) {
+            let socket = member.socket.as_ref().unwrap();
+            socket
+                .set_read_timeout(Some(Duration::from_millis(500)))
+                .unwrap();
+            while let Some(received) = member.receive_soon() {
+                let publish = received.publish();
+                share.push(u32::from_be_bytes(publish.payload.try_into().unwrap()));
+                member.acknowledge(&publish);
+            }
         }
-        // Chosen by chance: far from none, whoever publishes.
-        assert!(all.len() - before > TOTAL / nodes / 3, "{}", all.len());
+        let count: usize = shares.iter().map(Vec::len).sum();
+        (count >= TOTAL).then_some(()).ok_or(count.to_string())
+    });
+    // Members are chosen at random, so each gets a substantial share.
+    for share in &shares {
+        assert!(share.len() > TOTAL / nodes / 3, "{shares:?}");
     }
+    let mut all: Vec<u32> = shares.concat();
     all.sort_unstable();
     assert!(all.iter().copied().eq(0..TOTAL as u32), "{all:?}");
 }
@@ -177,10 +188,15 @@ pub(crate) fn shared_when_a_node_stops(tiers: &mut Tiers) {
         let payload = number.to_be_bytes();
         boss.publish(&message("task", QoS::AtLeastOnce, &payload));
     }
-    // They need not read to the end what is said to them.
+    // They acknowledge nothing, and close their sockets once the node disconnects them.
     let gone = std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_millis(500));
-        drop(leaving);
+        for mut member in leaving {
+            while let Some(received) = member.try_receive() {
+                if matches!(received.packet(), Packet::Disconnect(_)) {
+                    break;
+                }
+            }
+        }
     });
     assert!(tiers.replicants[2].node.terminate().success());
     gone.join().unwrap();

@@ -14,96 +14,169 @@ mod sessions;
 #[allow(dead_code, unreachable_pub)]
 mod shim;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fixture::Tiers;
 use quorate_faults::LoopDisk;
 
-#[test]
-fn many_nodes_are_one_broker() {
+use crate::support::load::{heavy_if_full, scaled};
+use crate::support::node::AWAIT_ROUTES;
+
+/// Runs `scenario` on three cores and three replicants with default timeouts.
+fn with_tiers(scenario: impl FnOnce(&mut Tiers)) {
+    run(&[], scenario);
+}
+
+/// For scenarios that publish on another node immediately after a SUBACK.
+fn with_synced_routes(scenario: impl FnOnce(&mut Tiers)) {
+    run(&[AWAIT_ROUTES], scenario);
+}
+
+fn run(sets: &[&str], scenario: impl FnOnce(&mut Tiers)) {
+    let _heavy = heavy_if_full();
     let home = tempfile::tempdir().unwrap();
-    let start = Instant::now();
-    let told = |what: &str| println!("{:>6.1?}  {what}", start.elapsed());
-    let mut tiers = Tiers::start(home.path(), 3, 3);
-    told("three cores, three replicants");
-    messages::every_pair(&tiers);
-    told("messages between all pairs");
-    messages::seen_by_all_after_the_suback(&tiers, 10_000);
-    told("10,000 subscriptions were seen by all");
-    messages::nobody_listens(&tiers);
-    messages::retained_everywhere(&tiers);
-    messages::shared_among_nodes(&tiers);
-    messages::shared_with_who_is_there(&tiers);
-    messages::shared_when_a_node_stops(&mut tiers);
-    messages::taken_over(&tiers);
-    messages::version_3_too(&tiers);
-    operators::clients_of_all_nodes(&tiers);
-    told("retained, shared, taken over, seen by operators");
-    faults::a_core_dies(&mut tiers, |tiers| tiers.cores.follower());
-    told("a follower was killed");
-    faults::a_core_dies(&mut tiers, |tiers| tiers.cores.leader());
-    told("the leader was killed");
-    faults::a_core_dies(&mut tiers, faults::followed);
-    told("a core that is followed was killed");
-    faults::most_cores_die(&mut tiers);
-    told("two cores were killed");
-    faults::all_cores_die(&mut tiers);
-    told("all cores were killed");
-    faults::a_disk_fails(&mut tiers);
-    told("the disk of a core failed");
-    faults::a_replicant_is_paused(&tiers);
-    told("a replicant was paused");
-    faults::a_replicant_dies(&mut tiers);
-    told("a replicant was killed");
+    let mut tiers = Tiers::start_with(home.path(), 3, 3, sets);
+    scenario(&mut tiers);
 }
 
 #[test]
-fn sessions_outlive_their_node() {
-    let home = tempfile::tempdir().unwrap();
-    let start = Instant::now();
-    let told = |what: &str| println!("{:>6.1?}  {what}", start.elapsed());
-    let mut tiers = Tiers::start(home.path(), 3, 3);
-    told("three cores, three replicants");
-    sessions::many_publish_for_who_is_away(&tiers);
-    told("what waited came in its order");
-    sessions::the_replicant_dies(&mut tiers, "subscriber", 0);
-    told("the subscriber's node was killed");
-    sessions::the_replicant_dies(&mut tiers, "publisher", 2);
-    told("a publisher's node was killed");
-    for core in 0..3 {
-        sessions::cores_die(&mut tiers, &format!("core{core}"), &[core]);
-    }
-    told("each core was killed");
-    sessions::cores_die(&mut tiers, "majority", &[0, 1]);
-    told("two cores were killed");
-    sessions::everything_dies(&mut tiers, "everything", None);
-    told("everything was killed");
-    let stay = Some(Duration::from_millis(200));
-    sessions::go_on(&mut tiers, "hopping", stay, |_| {});
-    told("the subscriber went from node to node");
-    sessions::the_replicant_is_paused(&mut tiers);
-    told("the subscriber's node was paused");
+fn messages_are_routed_between_nodes() {
+    with_synced_routes(|tiers| {
+        messages::every_pair(tiers);
+        messages::seen_by_all_after_the_suback(tiers, scaled(400, 10_000));
+        messages::nobody_listens(tiers);
+        messages::retained_everywhere(tiers);
+        messages::taken_over(tiers);
+        messages::version_3_too(tiers);
+        operators::clients_of_all_nodes(tiers);
+        sessions::many_publish_for_who_is_away(tiers);
+    });
 }
 
 #[test]
-fn groups_outlive_their_members_nodes() {
-    let home = tempfile::tempdir().unwrap();
-    let mut tiers = Tiers::start(home.path(), 3, 3);
-    sessions::share(&mut tiers, "calm", None, |_| {});
-    sessions::a_member_keeps_what_it_gets(&tiers);
-    sessions::share(&mut tiers, "member", None, |tiers| {
-        tiers.replicants[0].node.kill();
+fn shared_subscriptions_span_nodes() {
+    with_synced_routes(|tiers| {
+        messages::shared_among_nodes(tiers);
+        messages::shared_with_who_is_there(tiers);
+        messages::shared_when_a_node_stops(tiers);
     });
-    tiers.replicants[0].node.start();
-    tiers.replicants[0].wait_ready();
-    sessions::share(&mut tiers, "dealer", None, |tiers| {
-        let leader = tiers.cores.leader();
-        tiers.cores.nodes[leader].kill();
-        tiers.cores.nodes[leader].start();
+}
+
+#[test]
+fn traffic_survives_a_core_crash() {
+    with_tiers(|tiers| {
+        faults::a_core_dies(tiers, |tiers| tiers.cores.follower());
+        faults::a_core_dies(tiers, |tiers| tiers.cores.leader());
+        faults::a_core_dies(tiers, faults::followed);
     });
-    tiers.cores.wait_whole();
-    let stay = Some(Duration::from_millis(200));
-    sessions::share(&mut tiers, "hopping", stay, |_| {});
+}
+
+#[test]
+fn traffic_survives_quorum_loss() {
+    with_tiers(faults::most_cores_die);
+}
+
+#[test]
+fn traffic_survives_a_restart_of_all_cores() {
+    with_tiers(faults::all_cores_die);
+}
+
+#[test]
+fn traffic_survives_a_disk_failure() {
+    with_tiers(faults::a_disk_fails);
+}
+
+#[test]
+fn traffic_survives_a_replicant_crash() {
+    with_tiers(faults::a_replicant_dies);
+}
+
+#[test]
+fn paused_replicant_blocks_only_its_publishers() {
+    with_tiers(|tiers| {
+        faults::a_replicant_is_paused(tiers);
+    });
+}
+
+#[test]
+fn sessions_survive_a_crash_of_the_subscriber_node() {
+    with_tiers(|tiers| {
+        sessions::the_replicant_dies(tiers, "subscriber", 0);
+    });
+}
+
+#[test]
+fn sessions_survive_a_crash_of_the_publisher_node() {
+    with_tiers(|tiers| {
+        sessions::the_replicant_dies(tiers, "publisher", 2);
+    });
+}
+
+#[test]
+fn sessions_survive_a_core_crash() {
+    with_tiers(|tiers| {
+        // The first core formed the cluster and leads the shards.
+        for core in 0..scaled(1, 3) {
+            sessions::cores_die(tiers, &format!("core{core}"), &[core]);
+        }
+    });
+}
+
+#[test]
+fn sessions_survive_quorum_loss() {
+    with_tiers(|tiers| {
+        sessions::cores_die(tiers, "majority", &[0, 1]);
+    });
+}
+
+#[test]
+fn sessions_survive_a_full_restart() {
+    with_tiers(|tiers| {
+        sessions::everything_dies(tiers, "everything", None);
+    });
+}
+
+#[test]
+fn sessions_survive_a_paused_replicant() {
+    with_tiers(sessions::the_replicant_is_paused);
+}
+
+#[test]
+fn sessions_and_groups_follow_reconnecting_clients() {
+    with_tiers(|tiers| {
+        let stay = Some(Duration::from_millis(200));
+        sessions::go_on(tiers, "hopping", stay, |_| {});
+        sessions::share(tiers, "hopping-group", stay, |_| {});
+    });
+}
+
+#[test]
+fn groups_deliver_every_message() {
+    with_tiers(|tiers| {
+        sessions::share(tiers, "calm", None, |_| {});
+        sessions::a_member_keeps_what_it_gets(tiers);
+    });
+}
+
+#[test]
+fn groups_survive_a_replicant_crash() {
+    with_tiers(|tiers| {
+        sessions::share(tiers, "member", None, |tiers| {
+            tiers.replicants[0].node.kill();
+        });
+    });
+}
+
+#[test]
+fn groups_survive_a_leader_crash() {
+    with_tiers(|tiers| {
+        sessions::share(tiers, "dealer", None, |tiers| {
+            let leader = tiers.cores.leader();
+            tiers.cores.nodes[leader].kill();
+            tiers.cores.nodes[leader].start();
+        });
+        tiers.cores.wait_whole();
+    });
 }
 
 /// All of them have one disk, so it is the same moment for each.
@@ -146,6 +219,7 @@ fn a_node_that_is_told_to_serve_on() {
 
 #[test]
 fn nodes_that_do_not_reach_each_other() {
+    let _heavy = heavy_if_full();
     let home = tempfile::tempdir().unwrap();
     cuts::a_link_breaks(home.path());
 }

@@ -14,14 +14,33 @@ use quorate_mqtt::version::Version;
 use super::fixture::{Tiers, client};
 use super::lasting::{END, GIVES_UP, Numbers, Receipts, Subscriber, publish};
 use crate::client::{Client, message};
+use crate::support::load::scaled;
+use crate::support::wait::until;
+
+/// Per publisher, in scenarios with many rounds or a shared subscription.
+const FEWER: u32 = 2_000;
+
+fn pace() -> Duration {
+    scaled(Duration::from_millis(20), Duration::from_millis(2))
+}
 
 /// Of each of two publishers.
-const MESSAGES: u32 = 8_000;
-/// Where there are many rounds, or all have to have come to a group.
-const FEWER: u32 = 2_000;
-const PACE: Duration = Duration::from_millis(2);
-/// When something happens, all of them are in the midst of it.
-const UNDER_WAY: Duration = Duration::from_secs(1);
+fn message_count() -> u32 {
+    scaled(200, 8_000)
+}
+
+fn group_count() -> u32 {
+    scaled(200, FEWER)
+}
+
+/// Waits for messages of both publishers, so that a fault strikes mid-stream.
+fn wait_for_traffic(numbers: &Mutex<Numbers>) {
+    until("messages of both publishers arrive", || {
+        let counts = numbers.lock().unwrap().each_ref().map(Vec::len);
+        let is_flowing = counts.iter().all(|count| *count >= scaled(20, 500));
+        is_flowing.then_some(()).ok_or(format!("{counts:?}"))
+    });
+}
 
 /// All replicants, beginning with each of them.
 fn ways(tiers: &Tiers) -> [Vec<SocketAddr>; 3] {
@@ -36,7 +55,7 @@ pub(crate) fn go_on(
     hops: Option<Duration>,
     happens: impl FnOnce(&mut Tiers),
 ) {
-    go_on_with(MESSAGES, tiers, name, hops, happens);
+    go_on_with(message_count(), tiers, name, hops, happens);
 }
 
 fn go_on_with(
@@ -49,10 +68,11 @@ fn go_on_with(
     let [here, second, third] = ways(tiers);
     let receipts = std::thread::scope(|scope| {
         let subscriber = Subscriber::new(name, &here);
+        let numbers = subscriber.numbers();
         let receiving = scope.spawn(move || subscriber.receive_all(hops));
-        scope.spawn(|| publish(name, &second, QoS::AtLeastOnce, count, PACE));
-        scope.spawn(|| publish(name, &third, QoS::ExactlyOnce, count, PACE));
-        std::thread::sleep(UNDER_WAY);
+        scope.spawn(|| publish(name, &second, QoS::AtLeastOnce, count, pace()));
+        scope.spawn(|| publish(name, &third, QoS::ExactlyOnce, count, pace()));
+        wait_for_traffic(&numbers);
         happens(tiers);
         receiving.join().unwrap()
     });
@@ -90,22 +110,24 @@ pub(crate) fn share(
             scope.spawn(move || member.receive_all(hops));
         }
         let [_, second, third] = &ways;
-        scope.spawn(|| publish(name, second, QoS::AtLeastOnce, FEWER, PACE));
-        scope.spawn(|| publish(name, third, QoS::ExactlyOnce, FEWER, PACE));
-        std::thread::sleep(UNDER_WAY);
+        scope.spawn(|| publish(name, second, QoS::AtLeastOnce, group_count(), pace()));
+        scope.spawn(|| publish(name, third, QoS::ExactlyOnce, group_count(), pace()));
+        wait_for_traffic(&numbers);
         happens(tiers);
     });
     let came = numbers.lock().unwrap().each_ref().map(Vec::len);
-    println!("{name}: {came:?} of {} messages each", FEWER + 1);
+    println!("{name}: {came:?} of {} messages each", group_count() + 1);
 }
 
 fn have_all(numbers: &Numbers) -> bool {
-    numbers.iter().all(|numbers| is_whole(numbers))
+    numbers
+        .iter()
+        .all(|numbers| is_whole(numbers, group_count()))
 }
 
-fn is_whole(numbers: &[u32]) -> bool {
+fn is_whole(numbers: &[u32], count: u32) -> bool {
     let different = || numbers.iter().collect::<BTreeSet<_>>().len();
-    numbers.len() > FEWER as usize && different() == FEWER as usize + 1
+    numbers.len() > count as usize && different() == count as usize + 1
 }
 
 /// Another one at the same node gets the rest, and all when the first has gone.
@@ -114,7 +136,7 @@ pub(crate) fn a_member_keeps_what_it_gets(tiers: &Tiers) {
     let mut keeper = persistent(node[0], "keeper");
     keeper.subscribe_to(&format!("$share/group/{name}/+"), QoS::AtLeastOnce);
     let numbers = Arc::<Mutex<Numbers>>::default();
-    let has_all = |numbers: &Numbers| is_whole(&numbers[0]);
+    let has_all = |numbers: &Numbers| is_whole(&numbers[0], FEWER);
     let member = Subscriber::member(name, &node, &numbers, has_all);
     std::thread::scope(|scope| {
         scope.spawn(move || member.receive_all(None));
@@ -151,7 +173,11 @@ pub(crate) fn cores_die(tiers: &mut Tiers, name: &str, victims: &[usize]) {
 
 /// If they have a disk of their own, that loses its power: what it had not synced is gone.
 pub(crate) fn everything_dies(tiers: &mut Tiers, name: &str, disk: Option<&mut LoopDisk>) {
-    let count = if disk.is_some() { FEWER } else { MESSAGES };
+    let count = if disk.is_some() {
+        scaled(200, FEWER)
+    } else {
+        message_count()
+    };
     go_on_with(count, tiers, name, None, |tiers| {
         if let Some(disk) = &disk {
             disk.pull_the_plug().unwrap();
@@ -175,7 +201,14 @@ pub(crate) fn everything_dies(tiers: &mut Tiers, name: &str, disk: Option<&mut L
 pub(crate) fn the_replicant_is_paused(tiers: &mut Tiers) {
     go_on(tiers, "paused", None, |tiers| {
         tiers.replicants[0].node.pause();
-        std::thread::sleep(Duration::from_secs(20));
+        until("the leader marks the paused node down", || {
+            let name = &tiers.replicants[0].node.name;
+            let history = tiers.cores.nodes[0].history();
+            let is_down = history
+                .iter()
+                .any(|event| event.what.starts_with(&format!("{name} went down")));
+            is_down.then_some(()).ok_or(format!("{history:?}"))
+        });
         tiers.replicants[0].node.go_on();
     });
     tiers.replicants[0].wait_ready();

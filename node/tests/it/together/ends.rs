@@ -5,9 +5,9 @@ use std::time::Duration;
 use quorate_admin::api::Phase;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::Node;
+use crate::support::node::{FAST_TIMING, Node};
 use crate::support::ports::free_port;
-use crate::support::wait::until;
+use crate::support::wait::{holds_for, until};
 
 const COOKIE: &str = "node.cookie=a secret of all these nodes";
 
@@ -24,6 +24,7 @@ fn cores(home: &std::path::Path, count: usize, sets: &[&str]) -> Vec<Node> {
     let seeds = cores.iter().map(Node::core_address).collect::<Vec<_>>();
     for core in &mut cores {
         core.sets.extend([
+            FAST_TIMING.to_owned(),
             COOKIE.to_owned(),
             "cluster.discovery_strategy=static".to_owned(),
             format!("cluster.static.seeds={}", seeds.join(",")),
@@ -70,8 +71,9 @@ fn who_leaves_looks_for_no_cluster_until_it_is_told() {
     cores[1].terminate();
     cores[1].start();
     until("it runs", || phase(&cores[1]));
-    std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(phase(&cores[1]), Ok(Phase::Removed));
+    holds_for(Duration::from_secs(3), || {
+        assert_eq!(phase(&cores[1]), Ok(Phase::Removed));
+    });
     assert_eq!(names(&cores[0]).unwrap().len(), 1);
     let enabled = cores[1].run(&["cluster", "discovery", "enable"]);
     assert_eq!(enabled.code, 0, "{enabled:?}");
@@ -97,7 +99,9 @@ fn a_replicant_that_is_told_to_look_for_no_cores_finds_none() {
     let [mut core] = cores;
     core.start();
     core.wait_settled();
-    std::thread::sleep(Duration::from_secs(3));
+    holds_for(Duration::from_secs(3), || {
+        assert_eq!(names(&core).unwrap().len(), 1);
+    });
     replicant.terminate();
     replicant.start();
     until("it says why it finds none", || {
@@ -143,7 +147,8 @@ fn who_is_down_for_long_is_forgotten() {
     cluster.wait_whole();
     // Three are left, and one of them that is down stays a member.
     cluster.nodes[2].kill();
-    std::thread::sleep(Duration::from_secs(8));
-    assert_eq!(names(&cluster.nodes[0]).unwrap().len(), 4);
+    holds_for(Duration::from_secs(8), || {
+        assert_eq!(names(&cluster.nodes[0]).unwrap().len(), 4);
+    });
     drop(gone);
 }

@@ -1,19 +1,21 @@
 //! Whatever discovery leads to, it makes nobody a member.
 
 use std::net::UdpSocket;
-use std::time::Duration;
 
 use quorate_admin::api::Phase;
+use quorate_model::timing::Timing;
+use quorate_transport::TransportConfig;
 
-use crate::support::node::Node;
+use crate::support::node::{FAST_TIMING, Node};
 use crate::support::replicant::Replicant;
-use crate::support::wait::until;
+use crate::support::wait::{holds_for, until};
 
 const COOKIE: &str = "node.cookie=a secret of all these nodes";
 
 fn sets(seeds: &[String]) -> Vec<String> {
     vec![
         "node.roles=core".to_owned(),
+        FAST_TIMING.to_owned(),
         COOKIE.to_owned(),
         "cluster.discovery_strategy=static".to_owned(),
         "cluster.bootstrap_expect=2".to_owned(),
@@ -56,9 +58,10 @@ fn replicants_strangers_and_garbage_are_no_cores() {
     });
     // It has found itself as well, and counts once.
     assert!(status.contains("1 of 2 cores are there"), "{status}");
-    std::thread::sleep(Duration::from_secs(8));
     let phase = |node: &Node| node.status().unwrap().this_node.phase;
-    assert_eq!(phase(&core), Phase::Idle);
+    holds_for(3 * Timing::FAST.bootstrap_settle, || {
+        assert_eq!(phase(&core), Phase::Idle);
+    });
     assert_eq!(foreign.status().unwrap().nodes.len(), 1);
     // It would form one with the first, but somebody is silent who may have a cluster.
     let mut second = Node::new(home.path(), "core0");
@@ -71,8 +74,11 @@ fn replicants_strangers_and_garbage_are_no_cores() {
             && status.contains("it does not answer");
         is_there.then_some(()).ok_or(status)
     });
-    std::thread::sleep(Duration::from_secs(8));
-    assert_eq!(phase(&second), Phase::Idle);
+    // Each discovery round also waits for the silent address to time out.
+    let round = TransportConfig::default().timing.dial;
+    holds_for(2 * (round + Timing::FAST.bootstrap_settle), || {
+        assert_eq!(phase(&second), Phase::Idle);
+    });
     core.terminate();
     second.terminate();
 }

@@ -1,13 +1,10 @@
 //! What each command says on a node that is in no cluster: by its role and its strategy.
 
-use std::time::Duration;
-
 use crate::common::Ended;
 use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::until;
 
-const STRATEGIES: [&str; 5] = ["static", "dns", "mcast", "etcd", "k8s"];
 /// What joining says besides is in the tests of refusals.
 const COMMANDS: [&str; 6] = [
     "node join",
@@ -34,6 +31,7 @@ fn node(home: &std::path::Path, role: &str, strategy: &str) -> Node {
         "cluster.dns.name=cores.test".to_owned(),
         format!("cluster.dns.servers=127.0.0.1:{nobody}"),
         "cluster.mcast.iface=127.0.0.1".to_owned(),
+        format!("cluster.mcast.ports={}", free_port()),
         format!("cluster.etcd.server=http://127.0.0.1:{nobody}"),
         format!("cluster.k8s.apiserver=http://127.0.0.1:{nobody}"),
     ];
@@ -55,7 +53,31 @@ fn said(ended: &Ended) -> (i32, &str) {
 }
 
 #[test]
-fn every_role_strategy_and_command() {
+fn commands_with_static_discovery() {
+    check_commands("static");
+}
+
+#[test]
+fn commands_with_dns_discovery() {
+    check_commands("dns");
+}
+
+#[test]
+fn commands_with_mcast_discovery() {
+    check_commands("mcast");
+}
+
+#[test]
+fn commands_with_etcd_discovery() {
+    check_commands("etcd");
+}
+
+#[test]
+fn commands_with_k8s_discovery() {
+    check_commands("k8s");
+}
+
+fn check_commands(strategy: &str) {
     let home = tempfile::tempdir().unwrap();
     let disabled = "this node looks for no cores any more, and is not found by others that do, also \
                     after its next start\n";
@@ -65,11 +87,7 @@ fn every_role_strategy_and_command() {
                      hint: quorate node join --core NAME@HOST, or quorate node init\n";
     let for_cores = "error: this node is a replicant; a core has to be asked\n\
                      hint: run it on a core, or name one: --admin URL\n";
-    let roles = ["core", "core,replicant"];
-    for (role, strategy) in roles
-        .iter()
-        .flat_map(|role| STRATEGIES.map(|it| (*role, it)))
-    {
+    for role in ["core", "core,replicant"] {
         let mut core = node(home.path(), role, strategy);
         core.start();
         until("it answers", || core.status());
@@ -97,48 +115,46 @@ fn every_role_strategy_and_command() {
             "{role}, {strategy}"
         );
     }
-    for strategy in STRATEGIES {
-        let mut replicant = node(home.path(), "replicant", strategy);
-        replicant.start();
-        until("it answers", || replicant.status());
-        let leaves = format!(
-            "error: a replicant leaves by being stopped: its clients find another node\n\
+    let mut replicant = node(home.path(), "replicant", strategy);
+    replicant.start();
+    until("it answers", || replicant.status());
+    let leaves = format!(
+        "error: a replicant leaves by being stopped: its clients find another node\n\
              hint: stop this process; to forget it at once, on a core: quorate cluster force-leave \
              {}\n",
-            replicant.name
-        );
-        let expected = [
-            (64, NO_CORE),
-            (77, leaves.as_str()),
-            (77, for_cores),
-            (77, for_cores),
-            (0, disabled),
-            (0, enabled),
-        ];
-        for (command, expected) in COMMANDS.into_iter().zip(expected) {
-            let ended = replicant.run(&command.split(' ').collect::<Vec<_>>());
-            assert_eq!(said(&ended), expected, "replicant, {strategy}: {command}");
-        }
-        let joined = replicant.run(&["node", "join", "--core", "core1@127.0.0.1"]);
-        assert_eq!(
-            said(&joined),
-            (
-                78,
-                "error: this node is a replicant; replicants find their cores by discovery and are \
+        replicant.name
+    );
+    let expected = [
+        (64, NO_CORE),
+        (77, leaves.as_str()),
+        (77, for_cores),
+        (77, for_cores),
+        (0, disabled),
+        (0, enabled),
+    ];
+    for (command, expected) in COMMANDS.into_iter().zip(expected) {
+        let ended = replicant.run(&command.split(' ').collect::<Vec<_>>());
+        assert_eq!(said(&ended), expected, "replicant, {strategy}: {command}");
+    }
+    let joined = replicant.run(&["node", "join", "--core", "core1@127.0.0.1"]);
+    assert_eq!(
+        said(&joined),
+        (
+            78,
+            "error: this node is a replicant; replicants find their cores by discovery and are \
                  never joined by hand\n\
                  hint: configure cluster.discovery_strategy, and the replicant finds its cores\n"
-            )
-        );
-        let formed = replicant.run(&["node", "init"]);
-        assert_eq!(
-            said(&formed),
-            (
-                77,
-                "error: a replicant forms no cluster\n\
+        )
+    );
+    let formed = replicant.run(&["node", "init"]);
+    assert_eq!(
+        said(&formed),
+        (
+            77,
+            "error: a replicant forms no cluster\n\
                  hint: start a node with the role core, and give this one its address\n"
-            )
-        );
-    }
+        )
+    );
 }
 
 #[test]
@@ -207,7 +223,13 @@ fn what_people_say_goes_before_what_is_found() {
         core.start();
         until("it answers", || core.status());
     }
-    std::thread::sleep(Duration::from_secs(1));
+    until("discovery has run", || {
+        let status = first.run(&["cluster", "discovery", "status"]).stdout;
+        status
+            .contains("it does not answer")
+            .then_some(())
+            .ok_or(status)
+    });
     let formed = first.run(&["node", "init"]);
     assert_eq!(formed.code, 0, "{formed:?}");
     until("it is ready", || {

@@ -5,17 +5,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_admin::api::Phase;
+use quorate_model::timing::Timing;
 
 use super::lan::Lan;
-use crate::support::node::Node;
+use crate::support::node::{FAST_TIMING, Node};
 use crate::support::ports::free_port;
-use crate::support::wait::until;
+use crate::support::wait::{holds_for, until};
 
 fn core(home: &Path, name: &str, address: &str, sets: &[String]) -> Node {
     let mut core = Node::new(home, name);
     core.name = format!("{name}@{address}");
     core.sets = vec![
         "node.roles=core".to_owned(),
+        FAST_TIMING.to_owned(),
         "node.cookie=a secret of all these nodes".to_owned(),
         "cluster.discovery_strategy=mcast".to_owned(),
         format!("cluster.mcast.iface={address}"),
@@ -42,10 +44,11 @@ fn too_few_wait_for_the_others() {
         misses.then_some(()).ok_or(status)
     });
     // For longer than it takes when all are there.
-    std::thread::sleep(Duration::from_secs(8));
-    for core in &cores[..2] {
-        assert_eq!(core.status().unwrap().this_node.phase, Phase::Idle);
-    }
+    holds_for(3 * Timing::FAST.bootstrap_settle, || {
+        for core in &cores[..2] {
+            assert_eq!(core.status().unwrap().this_node.phase, Phase::Idle);
+        }
+    });
     // To join one that waits itself leads nowhere, and keeps nobody from forming a cluster.
     let joined = cores[1].run(&["node", "join", "--core", &cores[0].core_address()]);
     let refusal = "refused this node: it is in no cluster itself, and waits for one to be formed";
