@@ -222,6 +222,18 @@ mod tests {
     }
 
     #[test]
+    fn nested_crate_has_its_own_roots() {
+        let files = [
+            ("a/b/Cargo.toml", ""),
+            ("a/b/src/lib.rs", ""),
+            ("a/b/tests/it/main.rs", "mod listed;"),
+            ("a/b/tests/it/listed.rs", ""),
+            ("a/b/tests/it/unlisted.rs", ""),
+        ];
+        assert_eq!(dead(&files), ["a/b/tests/it/unlisted.rs"]);
+    }
+
+    #[test]
     fn an_inline_module_ends_at_its_brace() {
         let files = [
             ("a/src/lib.rs", "mod outer {\n    fn f() {}\n}\nmod after;"),

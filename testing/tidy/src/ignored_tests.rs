@@ -1,20 +1,33 @@
-//! An ignored test says why, and `.ci/run` runs it: a test that nothing runs
-//! protects nothing.
+//! Every ignored test states a reason and is run by `.ci/run` or `.ci/full`.
 
 use crate::finding::Finding;
-use crate::rust_text::{self, Line, holds_word};
+use crate::rust_text::{self, Line};
 use crate::tree::{TextFile, Tree};
 
-const CI: &str = ".ci/run";
+const SCRIPTS: [&str; 2] = [".ci/run", ".ci/full"];
 
 pub fn check(tree: &Tree) -> Vec<Finding> {
-    let ci = tree.text(CI).unwrap_or_default();
+    let scripts = SCRIPTS.into_iter().filter_map(|path| tree.text(path));
+    let filters: Vec<String> = scripts.flat_map(ignored_filters).collect();
     tree.rust_files()
-        .flat_map(|file| check_file(file, ci))
+        .flat_map(|file| check_file(file, &filters))
         .collect()
 }
 
-fn check_file(file: &TextFile, ci: &str) -> Vec<Finding> {
+/// The test filters (words containing `::`) of all commands that run ignored tests.
+fn ignored_filters(script: &str) -> Vec<String> {
+    script
+        .replace("\\\n", " ")
+        .lines()
+        .map(|line| line.split_once('#').map_or(line, |(command, _)| command))
+        .filter(|command| command.contains("--ignored") || command.contains("--include-ignored"))
+        .flat_map(str::split_whitespace)
+        .filter(|word| word.contains("::"))
+        .map(str::to_owned)
+        .collect()
+}
+
+fn check_file(file: &TextFile, filters: &[String]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let lines = rust_text::lines(&file.text);
     for (at, line) in lines.iter().enumerate() {
@@ -31,17 +44,15 @@ fn check_file(file: &TextFile, ci: &str) -> Vec<Finding> {
                 "say what it needs: #[ignore = \"needs root and a loop device\"]",
             ));
         }
-        let test = function_after(&lines[at..]);
-        let named = test.as_deref().is_some_and(|name| holds_word(ci, name))
-            || target(&file.path).is_some_and(|target| {
-                ci.contains(&format!("--test {target}")) && ci.contains("--ignored")
-            });
-        if !named {
+        let is_run = function_after(&lines[at..])
+            .and_then(|function| test_name(&file.path, &function))
+            .is_some_and(|name| filters.iter().any(|filter| name.contains(filter.as_str())));
+        if !is_run {
             findings.push(Finding::new(
                 &file.path,
                 at + 1,
-                "an ignored test that .ci/run does not name",
-                "run it there with `--test <file> -- --ignored`, or remove it",
+                "an ignored test that CI does not run",
+                "put it in tests/it and add `integration_tests --ignored <module>::` to .ci/full",
             ));
         }
     }
@@ -71,11 +82,13 @@ fn function_after(lines: &[Line]) -> Option<String> {
     })
 }
 
-/// The test target of `x/tests/NAME.rs` and of `x/tests/NAME/part.rs`.
-fn target(path: &str) -> Option<&str> {
-    let (_, rest) = path.split_once("/tests/")?;
-    let name = rest.split('/').next()?;
-    Some(name.strip_suffix(".rs").unwrap_or(name))
+/// The name that filters are matched against. `None` outside the modules of an `it` binary.
+fn test_name(path: &str, function: &str) -> Option<String> {
+    let (_, file) = path.split_once("/tests/it/")?;
+    let module = file
+        .strip_suffix("/mod.rs")
+        .or_else(|| file.strip_suffix(".rs"))?;
+    (module != "main").then(|| format!("{}::{function}", module.replace('/', "::")))
 }
 
 #[cfg(test)]
@@ -83,7 +96,7 @@ mod tests {
     use super::*;
 
     fn found(test: &str, ci: &str) -> Vec<String> {
-        let tree = Tree::of(&[("a/tests/power.rs", test), (CI, ci)]);
+        let tree = Tree::of(&[("a/tests/it/disk/power/mod.rs", test), (".ci/full", ci)]);
         check(&tree)
             .into_iter()
             .map(|finding| finding.what)
@@ -94,13 +107,19 @@ mod tests {
 
     #[test]
     fn reason_and_run_make_it_fine() {
-        assert!(found(TEST, "cargo test --test power -- --ignored").is_empty());
-        assert!(found(TEST, "cargo test survives -- --ignored").is_empty());
+        assert!(found(TEST, "cargo test -- --ignored disk::").is_empty());
+        assert!(
+            found(
+                TEST,
+                "cargo test -- --include-ignored \\\n  power::survives"
+            )
+            .is_empty()
+        );
     }
 
     #[test]
     fn a_missing_reason_is_found() {
-        let ci = "cargo test --test power -- --ignored";
+        let ci = "cargo test -- --ignored disk::";
         let silent = TEST.replace(" = \"needs root\"", "");
         assert_eq!(found(&silent, ci), ["an ignored test without a reason"]);
         let empty = TEST.replace("needs root", " ");
@@ -109,8 +128,16 @@ mod tests {
 
     #[test]
     fn a_test_that_nothing_runs_is_found() {
-        let expected = ["an ignored test that .ci/run does not name"];
+        let expected = ["an ignored test that CI does not run"];
         assert_eq!(found(TEST, "cargo test --workspace"), expected);
-        assert_eq!(found(TEST, "cargo test --test power"), expected);
+        assert_eq!(
+            found(TEST, "cargo test --test it -- --ignored other::"),
+            expected
+        );
+        assert_eq!(
+            found(TEST, "cargo test disk::\ncargo test -- --ignored other::"),
+            expected
+        );
+        assert_eq!(found(TEST, "# cargo test -- --ignored disk::"), expected);
     }
 }

@@ -5,45 +5,62 @@
 //! model <- transport <- core, broker, replicant      node -> all
 //! ```
 //!
-//! `broker`, `core` and `replicant` never see each other; `member` wires them.
+//! `broker`, `core` and `replicant` never see each other; `wiring` connects them.
 
 use crate::finding::Finding;
 use crate::manifest::{self, Dependency};
 use crate::tree::Tree;
 
-/// A crate's folder and the folders that it may depend on. Folders that do not
-/// exist yet are here already, so that their first commit is checked too.
+/// A crate and the workspace crates it may depend on.
 #[derive(Debug)]
 pub struct Layer {
+    /// The crate's directory, relative to the repository root.
     pub folder: &'static str,
+    /// Allowed dependencies, by [`Layer::name`].
     pub may_use: &'static [&'static str],
+    /// Additional crates that are allowed only as dev-dependencies.
+    pub tests_may_use: &'static [&'static str],
     /// Outside crates that it may use, if it is pure: everything else could
     /// bring in a clock, randomness, a runtime or the network.
     pub pure: Option<&'static [&'static str]>,
+}
+
+impl Layer {
+    /// The last component of the directory. The package is named `quorate-<name>`.
+    pub fn name(&self) -> &'static str {
+        self.folder
+            .rsplit_once('/')
+            .map_or(self.folder, |(_, name)| name)
+    }
+
+    const fn tested_with(mut self, crates: &'static [&'static str]) -> Self {
+        self.tests_may_use = crates;
+        self
+    }
 }
 
 const fn layer(folder: &'static str, may_use: &'static [&'static str]) -> Layer {
     Layer {
         folder,
         may_use,
+        tests_may_use: &[],
         pure: None,
     }
 }
 
-/// What the processes are made of, and what their tests strike them with.
+/// The crates that make up the `quorate` binary.
 const PARTS: &[&str] = &[
     "model",
     "mqtt",
     "broker",
     "core",
     "replicant",
-    "member",
+    "wiring",
     "raft-store",
     "transport",
     "discovery",
     "conf",
     "admin",
-    "faults",
 ];
 
 /// For measuring and testing from outside.
@@ -53,7 +70,7 @@ const ALL: &[&str] = &[
     "broker",
     "core",
     "replicant",
-    "member",
+    "wiring",
     "raft-store",
     "transport",
     "discovery",
@@ -69,6 +86,7 @@ pub const LAYERS: &[Layer] = &[
     Layer {
         folder: "model",
         may_use: &[],
+        tests_may_use: &[],
         pure: Some(&[
             "bytes",
             "foldhash",
@@ -83,28 +101,30 @@ pub const LAYERS: &[Layer] = &[
     Layer {
         folder: "mqtt",
         may_use: &["model"],
+        tests_may_use: &[],
         pure: Some(&["bytes", "mqttbytes", "thiserror"]),
     },
     Layer {
-        folder: "checkers",
+        folder: "testing/checkers",
         may_use: &[],
+        tests_may_use: &[],
         pure: Some(&["foldhash", "hashbrown", "serde", "serde_json", "thiserror"]),
     },
-    layer("faults", &[]),
-    layer("raft-store", &["model", "faults"]),
-    layer("transport", &["model"]),
-    layer("discovery", &["model"]),
+    layer("testing/faults", &[]),
+    layer("raft-store", &["model"]).tested_with(&["faults"]),
+    layer("transport", &["model"]).tested_with(&["faults"]),
+    layer("discovery", &["model"]).tested_with(&["faults"]),
     layer("conf", &["model"]),
-    layer("admin", &["model"]),
-    layer("core", &["model", "raft-store", "transport"]),
+    layer("node/admin", &["model"]).tested_with(&["faults"]),
+    layer("core", &["model", "raft-store", "transport"]).tested_with(&["faults"]),
     layer("replicant", &["model", "transport"]),
-    layer("broker", &["mqtt", "model", "transport"]),
-    layer("member", &["broker", "core", "replicant", "model"]),
+    layer("broker", &["mqtt", "model", "transport"]).tested_with(&["faults"]),
+    layer("node/wiring", &["broker", "core", "replicant", "model"]),
     layer(
-        "sim",
+        "testing/sim",
         &[
             "checkers",
-            "member",
+            "wiring",
             "broker",
             "mqtt",
             "core",
@@ -114,11 +134,12 @@ pub const LAYERS: &[Layer] = &[
             "transport",
         ],
     ),
-    layer("node", PARTS),
+    layer("node", PARTS).tested_with(&["faults"]),
     layer("benches", ALL),
-    layer("jepsen", ALL),
-    layer("fuzz", ALL),
-    layer("tidy", &[]),
+    // The harness spawns a `quorate` binary and must not link the server.
+    layer("jepsen", &["admin", "checkers", "faults", "model"]),
+    layer("testing/fuzz", ALL),
+    layer("testing/tidy", &[]),
 ];
 
 const OURS: &str = "quorate-";
@@ -136,16 +157,17 @@ pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
                 &file.path,
                 0,
                 format!("the folder `{folder}` has no layer"),
-                "add it to LAYERS in tidy/src/layers.rs, with the folders that it may use",
+                "add it to LAYERS in testing/tidy/src/layers.rs, with the folders that it may use",
             ));
             continue;
         };
-        if manifest.name.as_deref() != Some(&format!("{OURS}{folder}")) {
+        let name = layer.name();
+        if manifest.name.as_deref() != Some(&format!("{OURS}{name}")) {
             findings.push(Finding::new(
                 &file.path,
                 0,
                 "the package's name does not follow from its folder",
-                format!("name = \"{OURS}{folder}\""),
+                format!("name = \"{OURS}{name}\""),
             ));
         }
         // A workspace of its own has no lints to inherit.
@@ -157,8 +179,11 @@ pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
                 "add `[lints]` with `workspace = true`",
             ));
         }
-        for dependency in manifest.all_dependencies() {
-            findings.extend(check_arrow(&file.path, layer, dependency));
+        for dependency in &manifest.dev_dependencies {
+            let target = dependency.name.strip_prefix(OURS);
+            if !target.is_some_and(|target| layer.tests_may_use.contains(&target)) {
+                findings.extend(check_arrow(&file.path, layer, dependency));
+            }
         }
         // Tests of a pure crate may draw random input; the crate may not.
         for dependency in manifest
@@ -166,6 +191,7 @@ pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
             .iter()
             .chain(&manifest.build_dependencies)
         {
+            findings.extend(check_arrow(&file.path, layer, dependency));
             findings.extend(check_purity(&file.path, layer, dependency));
         }
     }
@@ -204,7 +230,7 @@ fn check_purity(path: &str, layer: &Layer, dependency: &Dependency) -> Option<Fi
             layer.folder, dependency.name
         ),
         "move the code to a driver; or, if the crate has no clock, randomness, I/O or tasks, \
-         add it to the layer's `pure` list in tidy/src/layers.rs",
+         add it to the layer's `pure` list in testing/tidy/src/layers.rs",
     ))
 }
 
@@ -252,6 +278,24 @@ mod tests {
     }
 
     #[test]
+    fn nested_crate_may_use_faults_only_in_tests() {
+        let text =
+            "name = \"quorate-admin\"\n[dev-dependencies]\nquorate-faults.workspace = true\n";
+        assert!(findings("node/admin/Cargo.toml", text).is_empty());
+        let found = findings("node/admin/Cargo.toml", &text.replace("dev-", ""));
+        assert_eq!(found, ["`node/admin` may not use `faults`"]);
+    }
+
+    #[test]
+    fn harness_may_not_link_the_server() {
+        let text = "name = \"quorate-jepsen\"\n[dependencies]\nquorate-node.workspace = true\n";
+        assert_eq!(
+            findings("jepsen/Cargo.toml", text),
+            ["`jepsen` may not use `node`"]
+        );
+    }
+
+    #[test]
     fn unknown_folders_and_odd_names_are_found() {
         let found = findings("extra/Cargo.toml", "name = \"quorate-extra\"\n");
         assert_eq!(found, ["the folder `extra` has no layer"]);
@@ -269,17 +313,17 @@ mod tests {
         assert_eq!(found.len(), 1);
         assert!(found[0].what.contains("lints"));
         let own = "[package]\nname = \"quorate-fuzz\"\n[workspace]\n";
-        assert!(check(&Tree::of(&[("fuzz/Cargo.toml", own)]), LAYERS).is_empty());
+        assert!(check(&Tree::of(&[("testing/fuzz/Cargo.toml", own)]), LAYERS).is_empty());
     }
 
     #[test]
     fn the_table_itself_has_no_cycle_and_no_unknown_name() {
         for layer in LAYERS {
-            for target in layer.may_use {
-                let below = LAYERS.iter().find(|other| other.folder == *target);
+            for target in layer.may_use.iter().chain(layer.tests_may_use) {
+                let below = LAYERS.iter().find(|other| other.name() == *target);
                 let below = below.unwrap_or_else(|| panic!("{target} is not in the table"));
                 assert!(
-                    !below.may_use.contains(&layer.folder),
+                    !below.may_use.contains(&layer.name()),
                     "{} and {target} use each other",
                     layer.folder
                 );

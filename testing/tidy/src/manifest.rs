@@ -47,13 +47,6 @@ pub fn parse(text: &str) -> Manifest {
 }
 
 impl Manifest {
-    pub fn all_dependencies(&self) -> impl Iterator<Item = &Dependency> {
-        self.dependencies
-            .iter()
-            .chain(&self.build_dependencies)
-            .chain(&self.dev_dependencies)
-    }
-
     fn take(&mut self, section: &str, key: &str, value: &str, line: usize) {
         match (section, key) {
             ("package", "name") => self.name = quoted(value),

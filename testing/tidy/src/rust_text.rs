@@ -223,11 +223,6 @@ pub fn is_word(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
-/// Does `text` hold `word` as a whole word?
-pub fn holds_word(text: &str, word: &str) -> bool {
-    word_positions(text, word).next().is_some()
-}
-
 /// Byte positions at which `word` stands as a whole word.
 pub fn word_positions<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     text.match_indices(word)
@@ -302,6 +297,7 @@ mod tests {
 
     #[test]
     fn words_are_whole() {
+        let holds_word = |text: &str, word: &str| word_positions(text, word).next().is_some();
         assert!(holds_word("see TODO.", "TODO"));
         assert!(!holds_word("TODOS", "TODO"));
         assert!(!holds_word("XXXXXX", "XXX"));

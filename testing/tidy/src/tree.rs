@@ -10,9 +10,10 @@ use std::process::Command;
 const BUILD_FOLDERS: &[&str] = &[
     ".git",
     "target",
-    "fuzz/target",
-    "fuzz/corpus",
-    "fuzz/artifacts",
+    "results",
+    "testing/fuzz/target",
+    "testing/fuzz/corpus",
+    "testing/fuzz/artifacts",
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]

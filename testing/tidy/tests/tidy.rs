@@ -6,13 +6,12 @@ use std::sync::LazyLock;
 
 use quorate_tidy::finding::assert_none;
 use quorate_tidy::layers::LAYERS;
-use quorate_tidy::lengths::LONG;
 use quorate_tidy::{
     Tree, clippy_config, dead_files, ignored_tests, layers, lengths, links, paths, words,
 };
 
 static TREE: LazyLock<Tree> = LazyLock::new(|| {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     Tree::load(&root).expect("the repository can be read")
 });
 
@@ -37,7 +36,7 @@ fn nested_clippy_configurations_repeat_the_root() {
 
 #[test]
 fn files_are_short() {
-    assert_none("lengths", lengths::check(&TREE, LONG));
+    assert_none("lengths", lengths::check(&TREE));
 }
 
 #[test]
