@@ -2,7 +2,7 @@
 //! cluster that has agreed before it is asked. Nothing is retained, and it ends with its process.
 //!
 //! ```text
-//! cargo run --release -p quorate-benches -F examples --example no_claims -- 1890
+//! cargo run --profile dist -p quorate-benches -F examples --example no_claims -- 1890
 //! ```
 
 #![allow(

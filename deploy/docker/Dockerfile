@@ -10,9 +10,9 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
     host=$(rustc -vV | sed -n 's/^host: //p') \
-    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --release --locked \
+    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked \
         --target "$host" --package quorate-node --bin quorate \
-    && install -D "target/$host/release/quorate" /image/usr/local/bin/quorate \
+    && install -D "target/$host/dist/quorate" /image/usr/local/bin/quorate \
     && install -d -o 10001 -g 10001 -m 0700 /image/var/lib/quorate
 
 FROM scratch

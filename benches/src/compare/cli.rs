@@ -146,7 +146,7 @@ impl Cli {
         let program = own.with_file_name(GENERATOR);
         ensure!(
             program.exists(),
-            "{} is not there: build it with `cargo build --release -p quorate-benches --bins`",
+            "{} is not there: build it with `cargo build --profile dist -p quorate-benches --bins`",
             program.display()
         );
         Ok(program)

@@ -184,7 +184,7 @@ fn tell_failure(seed: u64, outcome: &Outcome, violation: &Violation, planted: Pl
     print!("{plan}");
     outcome.story.iter().for_each(|line| println!("{line}"));
     print_outcome(seed, &outcome);
-    println!("its plan, to be kept in sim/corpus:");
+    println!("its plan, to be kept in testing/sim/corpus:");
     print!("{}", plan_text::write(&plan));
 }
 

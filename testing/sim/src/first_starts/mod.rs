@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Nothing here is awaited, so that a run takes a millisecond. The same rules with real nodes and
-//! real connections are in `node/tests/together`.
+//! real connections are in `node/tests/it/together`.
 
 mod node;
 pub mod plan;
