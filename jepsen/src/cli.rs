@@ -1,15 +1,16 @@
 //! The command line of `jepsen`.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
 use std::panic;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use quorate_checkers::history::{Event, Phase};
 use quorate_checkers::story::Story;
 use rustix::process::{Resource, Rlimit, Signal, set_parent_process_death_signal, setrlimit};
@@ -18,6 +19,7 @@ use thiserror::Error;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::binary::Binary;
 use crate::cluster::Cluster;
 use crate::console;
 use crate::mutants;
@@ -27,12 +29,12 @@ use crate::report;
 use crate::results::{self, Results};
 use crate::run;
 use crate::summary;
-use crate::tier;
+use crate::tier::{self, Tier};
 use crate::verdict::{Decision, Verdict, read_history};
 use crate::workload;
 
-/// The first word when this program is to be a node: `jepsen quorate node start`.
-pub(crate) const NODE: &str = "quorate";
+/// The internal subcommand that starts a node: `jepsen exec-node BINARY ARGUMENT...`.
+pub(crate) const EXEC_NODE: &str = "exec-node";
 /// Tells a node which network it is in: a file that stands for a namespace.
 pub(crate) const NAMESPACE: &str = "JEPSEN_NAMESPACE";
 
@@ -61,6 +63,8 @@ enum Command {
     Run {
         #[command(flatten)]
         settings: Settings,
+        #[command(flatten)]
+        binary: BinaryArg,
         /// Where the folder of the run goes
         #[arg(long, default_value = "results")]
         out: PathBuf,
@@ -77,12 +81,16 @@ enum Command {
     Repro {
         /// The folder of a run, or a plan
         dir: PathBuf,
+        #[command(flatten)]
+        binary: BinaryArg,
         /// Where the folder of the run goes
         #[arg(long, default_value = "results")]
         out: PathBuf,
     },
     /// Show that planted bugs are found; a release build has none
     Mutants {
+        #[command(flatten)]
+        binary: BinaryArg,
         /// Where the folders of the runs go
         #[arg(long, default_value = "results")]
         out: PathBuf,
@@ -97,10 +105,19 @@ enum Command {
     Doctor,
 }
 
+#[derive(Debug, Args)]
+struct BinaryArg {
+    /// The quorate executable to test [default: a debug build, made with Cargo]
+    #[arg(long = "binary", value_name = "PATH")]
+    path: Option<PathBuf>,
+}
+
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    if arguments.get(1).is_some_and(|word| word == NODE) {
-        return be_a_node(arguments);
+    if let [_, subcommand, binary, rest @ ..] = arguments.as_slice()
+        && subcommand == EXEC_NODE
+    {
+        return exec_node(binary, rest);
     }
     let cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
@@ -124,9 +141,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// A node does not outlive the harness, however that ends; not even one that stands still. And one
-/// that takes more memory than it should ends, which is noticed.
-fn be_a_node(arguments: Vec<OsString>) -> ExitCode {
+/// Replaces this process with a node. The node inherits a memory limit, its network namespace, and
+/// a parent-death signal that kills it when the harness exits, even if the node is paused.
+fn exec_node(binary: &OsStr, arguments: &[OsString]) -> ExitCode {
     let limit = Rlimit {
         current: Some(MOST_MEMORY),
         maximum: Some(MOST_MEMORY),
@@ -148,24 +165,45 @@ fn be_a_node(arguments: Vec<OsString>) -> ExitCode {
         ));
         return ExitCode::from(CRASH);
     }
-    quorate_node::cli::run(arguments.into_iter().skip(1))
+    let error = std::process::Command::new(binary)
+        .arg0("quorate")
+        .args(arguments)
+        .exec();
+    console::tell(format_args!("error: cannot execute the node: {error}"));
+    ExitCode::from(CRASH)
+}
+
+/// Resolves the binary, then enters the tier, which may re-execute the harness in new namespaces.
+/// Cargo has no network access there, so the new process is always given `--binary`.
+fn prepare(arg: &BinaryArg, tier: &mut Tier, arguments: &[OsString]) -> anyhow::Result<Binary> {
+    let binary = Binary::open_or_build(arg.path.as_deref())?;
+    let mut arguments = arguments.to_vec();
+    if arg.path.is_none() {
+        let mut flag = OsString::from("--binary=");
+        flag.push(&binary.info().path);
+        // After the program name and the subcommand.
+        arguments.insert(2, flag);
+    }
+    *tier = tier.enter(&arguments)?;
+    Ok(binary)
 }
 
 fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Decision> {
     match command {
         Command::Run {
             mut settings,
+            binary,
             out,
             with_parent,
         } => {
             if with_parent {
                 set_parent_process_death_signal(Some(Signal::TERM))?;
             }
-            settings.tier = settings.tier.enter(arguments)?;
-            run_plan(&Plan::new(settings), &out)
+            let binary = prepare(&binary, &mut settings.tier, arguments)?;
+            run_plan(&Plan::new(settings), &binary, &out)
         }
         Command::Check { dir } => judge(&Results(dir)),
-        Command::Repro { dir, out } => {
+        Command::Repro { dir, binary, out } => {
             let plan = match dir.is_dir() {
                 true => Results(dir).plan(),
                 false => dir,
@@ -173,14 +211,15 @@ fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Decision>
             let plan = results::load::<Plan>(&plan)?;
             check_settings(&plan.settings)?;
             let mut plan = plan.checked()?.with_scripts();
-            plan.settings.tier = plan.settings.tier.enter(arguments)?;
-            run_plan(&plan, &out)
+            let binary = prepare(&binary, &mut plan.settings.tier, arguments)?;
+            run_plan(&plan, &binary, &out)
         }
         Command::Summary { dir } => summary::print(&dir),
-        Command::Mutants { out } => runtime()?.block_on(async {
+        Command::Mutants { binary, out } => runtime()?.block_on(async {
+            let binary = Binary::open_or_build(binary.path.as_deref())?;
             let mut stop = Stop::listen()?;
             tokio::select! {
-                found = mutants::find_all(&out) => found,
+                found = mutants::find_all(binary.info(), &out) => found,
                 stopped = stop.told() => Err(stopped.into()),
             }
         }),
@@ -223,12 +262,19 @@ fn runtime() -> io::Result<Runtime> {
         .build()
 }
 
-fn run_plan(plan: &Plan, out: &Path) -> anyhow::Result<Decision> {
+fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Decision> {
     if let Some(mutant) = &plan.settings.plant {
-        mutants::check(mutant)?;
+        binary.info().check_mutant(mutant)?;
     }
     let results = Results::new(out, &plan.settings)?;
     results::store(&results.plan(), plan)?;
+    let info = binary.info();
+    results::store(&results.binary(), info)?;
+    console::tell(format_args!(
+        "testing {}: {}",
+        info.path.display(),
+        info.version
+    ));
     let settings = &plan.settings;
     console::tell(format_args!(
         "workload {}, nemesis {}, seed {}, tier {}: {} cores, {} replicants, {} clients, {} \
@@ -246,7 +292,7 @@ fn run_plan(plan: &Plan, out: &Path) -> anyhow::Result<Decision> {
     let runtime = runtime()?;
     let done = runtime.block_on(async {
         let mut stop = Stop::listen()?;
-        let recorded = record(plan, &results, &mut stop).await;
+        let recorded = record(plan, binary, &results, &mut stop).await;
         if let Err(error) = &recorded
             && error.is::<Stopped>()
         {
@@ -272,10 +318,15 @@ fn run_plan(plan: &Plan, out: &Path) -> anyhow::Result<Decision> {
 }
 
 /// Whatever happens, nothing that was started is left, and the history so far is kept.
-async fn record(plan: &Plan, results: &Results, stop: &mut Stop) -> anyhow::Result<()> {
+async fn record(
+    plan: &Plan,
+    binary: &Binary,
+    results: &Results,
+    stop: &mut Stop,
+) -> anyhow::Result<()> {
     let run_id = format!("{:x}", std::process::id());
     let recorder = Recorder::new(&results.history(), run_id)?;
-    let mut cluster = Cluster::new(plan, &results.nodes(), &recorder).await?;
+    let mut cluster = Cluster::new(plan, binary, &results.nodes(), &recorder).await?;
     let done = tokio::select! {
         done = run::run(plan, &mut cluster, &recorder) => done,
         stopped = stop.told() => Err(stopped.into()),

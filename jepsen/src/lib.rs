@@ -11,6 +11,7 @@
 //!
 //! It knows of the product what its users know: MQTT, the admin API, and the log.
 
+mod binary;
 pub mod cli;
 mod client;
 mod cluster;

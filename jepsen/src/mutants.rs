@@ -9,9 +9,9 @@ use std::process::Stdio;
 use anyhow::Context;
 use futures::StreamExt;
 use futures::stream;
-use quorate_model::mutant::Planted;
 use tokio::process::Command;
 
+use crate::binary::BinaryInfo;
 use crate::console;
 use crate::results::{self, Results};
 use crate::verdict::{Decision, Verdict};
@@ -84,18 +84,12 @@ const CASES: &[Case] = &[
     case("availability", "SendingAway", "qos", "none", "15"),
 ];
 
-/// Whether nodes of this build can run with that bug.
-pub(crate) fn check(mutant: &str) -> anyhow::Result<()> {
-    Planted::named(mutant).map_err(anyhow::Error::msg)?;
-    Ok(())
-}
-
 /// Valid if all were found, and nothing where there was nothing.
-pub(crate) async fn find_all(out: &Path) -> anyhow::Result<Decision> {
+pub(crate) async fn find_all(binary: &BinaryInfo, out: &Path) -> anyhow::Result<Decision> {
     for case in CASES {
-        check(case.mutant)?;
+        binary.check_mutant(case.mutant)?;
     }
-    let found = stream::iter(CASES).map(|case| look_for(case, out));
+    let found = stream::iter(CASES).map(|case| look_for(case, binary, out));
     let found: Vec<_> = found.buffer_unordered(AT_ONCE).collect().await;
     let found: Vec<bool> = found.into_iter().collect::<anyhow::Result<_>>()?;
     let (all, count) = (found.len(), found.iter().filter(|it| **it).count());
@@ -109,9 +103,9 @@ pub(crate) async fn find_all(out: &Path) -> anyhow::Result<Decision> {
     })
 }
 
-async fn look_for(case: &Case, out: &Path) -> anyhow::Result<bool> {
+async fn look_for(case: &Case, binary: &BinaryInfo, out: &Path) -> anyhow::Result<bool> {
     let (promise, mutant) = (case.promise, case.mutant);
-    let control = run(case, None, 1, out).await?;
+    let control = run(case, None, 1, binary, out).await?;
     if control.decision != Decision::Valid {
         let reason = control.reasons.first().map_or("", String::as_str);
         console::say(format_args!(
@@ -121,7 +115,7 @@ async fn look_for(case: &Case, out: &Path) -> anyhow::Result<bool> {
         return Ok(false);
     }
     for seed in 1..=TRIES {
-        let verdict = run(case, Some(mutant), seed, out).await?;
+        let verdict = run(case, Some(mutant), seed, binary, out).await?;
         let kept = verdict.promises.iter().find(|kept| kept.name == promise);
         let kept = kept.with_context(|| format!("there is no promise {promise}"))?;
         if let Some(violation) = kept.judgement.violations.first() {
@@ -138,7 +132,13 @@ async fn look_for(case: &Case, out: &Path) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-async fn run(case: &Case, mutant: Option<&str>, seed: u64, out: &Path) -> anyhow::Result<Verdict> {
+async fn run(
+    case: &Case,
+    mutant: Option<&str>,
+    seed: u64,
+    binary: &BinaryInfo,
+    out: &Path,
+) -> anyhow::Result<Verdict> {
     let promise = case.promise.replace(' ', "-");
     let kind = if mutant.is_some() {
         "planted"
@@ -166,6 +166,7 @@ async fn run(case: &Case, mutant: Option<&str>, seed: u64, out: &Path) -> anyhow
     if let Some(mutant) = mutant {
         command.args(["--plant", mutant]);
     }
+    command.arg("--binary").arg(&binary.path);
     command.arg("--out").arg(&dir).stdin(Stdio::null());
     command
         .stdout(log.try_clone()?)

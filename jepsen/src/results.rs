@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! results/2030-01-01T12-00-00-mixed-all-process-17/
-//!     report.html  verdict.json  plan.json  history.jsonl  nodes/core1.log  rate.svg  ...
+//!     report.html  verdict.json  plan.json  binary.json  history.jsonl  nodes/core1.log  rate.svg  ...
 //! ```
 
 use std::fs::{self, File};
@@ -50,6 +50,10 @@ impl Results {
 
     pub(crate) fn plan(&self) -> PathBuf {
         self.0.join("plan.json")
+    }
+
+    pub(crate) fn binary(&self) -> PathBuf {
+        self.0.join("binary.json")
     }
 
     pub(crate) fn history(&self) -> PathBuf {

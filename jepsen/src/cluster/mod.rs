@@ -21,6 +21,7 @@ pub(crate) use self::layout::Role;
 use self::layout::{Ground, Layout};
 pub(crate) use self::network::{Counts, Network, Quality, Way};
 pub(crate) use self::node::Node;
+use crate::binary::Binary;
 use crate::client::Place;
 use crate::nemesis::{DiskTrouble, Kind};
 use crate::plan::Plan;
@@ -37,7 +38,12 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// `logs` is a directory for what the nodes say. Nothing runs yet.
-    pub(crate) async fn new(plan: &Plan, logs: &Path, recorder: &Recorder) -> anyhow::Result<Self> {
+    pub(crate) async fn new(
+        plan: &Plan,
+        binary: &Binary,
+        logs: &Path,
+        recorder: &Recorder,
+    ) -> anyhow::Result<Self> {
         let home = Home::new()?;
         let secret = format!("jepsen {} {}", recorder.run(), std::process::id());
         let cookie = home.path().join("cookie");
@@ -60,7 +66,7 @@ impl Cluster {
         let network = Network::start(&layout).await?;
         let mut nodes = Vec::new();
         for at in 0..layout.size() {
-            let mut node = Node::new(at, &layout, home.path(), logs, recorder);
+            let mut node = Node::new(at, binary, &layout, home.path(), logs, recorder);
             node.is_member = at < (cores + replicants) as usize;
             node.planted.clone_from(&plan.settings.plant);
             equip(&mut node, plan)?;

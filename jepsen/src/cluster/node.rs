@@ -1,4 +1,4 @@
-//! One node: this very program, as `quorate node start`.
+//! One node: a `quorate node start` process.
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use super::layout::{Layout, Role};
 use super::machine::Machine;
+use crate::binary::Binary;
 use crate::cli;
 use crate::recorder::Recorder;
 
@@ -52,6 +53,7 @@ pub(crate) struct Node {
 impl Node {
     pub(super) fn new(
         at: usize,
+        binary: &Binary,
         layout: &Layout,
         home: &Path,
         logs: &Path,
@@ -94,8 +96,8 @@ impl Node {
                 ]);
             }
         }
-        let words = [cli::NODE, "node", "start", "--until-stdin-closes"];
-        let mut arguments: Vec<OsString> = words.map(OsString::from).into();
+        let mut arguments: Vec<OsString> = vec![cli::EXEC_NODE.into(), binary.pinned_path().into()];
+        arguments.extend(["node", "start", "--until-stdin-closes"].map(OsString::from));
         for set in sets {
             arguments.extend(["--set".into(), set.into()]);
         }

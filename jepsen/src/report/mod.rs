@@ -20,7 +20,7 @@ use quorate_checkers::story::Story;
 use self::figures::Figures;
 use self::page::Page;
 use crate::plan::Plan;
-use crate::results::Results;
+use crate::results::{self, Results};
 use crate::verdict::Verdict;
 
 /// What nodes say for so long after it went wrong may be about it.
@@ -56,6 +56,7 @@ pub(crate) fn write(
         .first()
         .map_or(story.end, |it| it.span.end + AFTERWARDS);
     let page = Page {
+        binary: results::load(&results.binary())?,
         plan,
         story,
         verdict,

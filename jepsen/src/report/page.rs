@@ -10,6 +10,7 @@ use super::figures::{Figures, percentile};
 use super::logs::Log;
 use super::text::{Escaped, seconds};
 use super::{style, tale};
+use crate::binary::BinaryInfo;
 use crate::plan::Plan;
 use crate::verdict::{Decision, Verdict};
 use crate::workload;
@@ -18,6 +19,7 @@ use crate::workload;
 const MOST_VIOLATIONS: usize = 20;
 
 pub(super) struct Page<'a> {
+    pub(super) binary: BinaryInfo,
     pub(super) plan: &'a Plan,
     pub(super) story: &'a Story,
     pub(super) verdict: &'a Verdict,
@@ -72,6 +74,12 @@ impl Page<'_> {
             settings.replicants,
             self.plan.scripts.len(),
             settings.time
+        )?;
+        write!(
+            page,
+            "<p class='faint'>Binary: <code>{}</code>, {}.</p>",
+            Escaped(self.binary.path.display()),
+            Escaped(&self.binary.version)
         )?;
         self.write_reason(page)?;
         self.write_promises(page)?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use quorate_admin::api::TokenRole;
+use quorate_model::mutant::Planted;
 
 use super::client_args::{BanCommand, ClientCommand, RouteCommand, SessionCommand};
 use super::palette::ColorChoice;
@@ -16,10 +17,16 @@ const MOST_CORES: i64 = quorate_model::limits::MAX_CORES as i64;
 /// On one machine.
 const MOST_REPLICANTS: i64 = 100;
 const DATA_DIR_VARIABLE: &str = "QUORATE_NODE__DATA_DIR";
+/// Marks builds that contain planted bugs. The `jepsen` harness looks for the suffix.
+const VERSION: &str = if Planted::IS_POSSIBLE {
+    concat!(env!("CARGO_PKG_VERSION"), " (debug build)")
+} else {
+    env!("CARGO_PKG_VERSION")
+};
 
 /// Quorate, an MQTT broker cluster.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, disable_help_subcommand = true)]
+#[command(name = "quorate", version = VERSION, disable_help_subcommand = true)]
 #[command(arg_required_else_help = true, subcommand_required = true)]
 pub(super) struct Cli {
     #[command(flatten)]

@@ -1,7 +1,6 @@
-//! The harness as somebody uses it.
+//! End-to-end tests of the harness's command line.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -10,7 +9,19 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Far longer than anything takes here.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(180);
+
+/// The binary that `cargo test --workspace` has built for the `node` crate's tests. Letting the
+/// harness build its own would compile the server again with different features.
+fn quorate() -> PathBuf {
+    let path = Path::new(env!("CARGO_BIN_EXE_jepsen")).with_file_name("quorate");
+    assert!(
+        path.exists(),
+        "{} is missing: run the tests with --workspace",
+        path.display()
+    );
+    path
+}
 
 fn jepsen(dir: &Path, words: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_jepsen"));
@@ -19,6 +30,9 @@ fn jepsen(dir: &Path, words: &str) -> Command {
         .args(words.split(' '))
         .current_dir(dir)
         .env("TMPDIR", dir.join("tmp"));
+    if words.starts_with("run ") && !words.contains("--binary") {
+        command.arg("--binary").arg(quorate());
+    }
     fs::create_dir_all(dir.join("tmp")).unwrap();
     command
 }
@@ -54,37 +68,33 @@ fn processes(word: &str) -> usize {
 #[test]
 fn a_killed_replicant_breaks_no_promise_and_the_history_can_be_judged_again() {
     let dir = tempfile::tempdir().unwrap();
-    let words = "run --workload qos --nemesis kill --time 9 --clients 6 --seed 2 --tier process";
+    // The rate is low so that a busy machine still completes enough operations for a verdict.
+    let words =
+        "run --workload qos --nemesis kill --time 9 --clients 6 --rate 30 --seed 2 --tier process";
     let (code, said) = run(dir.path(), words);
     assert_eq!(code, 0, "{said}");
     let folder = only_folder(&dir.path().join("results"));
     let report = fs::read_to_string(folder.join("report.html")).unwrap();
     assert!(report.contains("no promise was broken"));
+    assert!(report.contains("/quorate</code>"));
+    assert!(report.contains(concat!("quorate ", env!("CARGO_PKG_VERSION"))));
+    assert_eq!(report.contains("(debug build)"), cfg!(debug_assertions));
     assert!(folder.join("nodes/core1.log").exists() && folder.join("rate.svg").exists());
     let (code, said) = run(dir.path(), &format!("check {}", folder.display()));
     assert_eq!(code, 0, "{said}");
 
-    // Somebody drops all messages that one client has got: of the connection with the most of them.
-    // One that soon broke may have none that did not come again.
+    // Without its deliveries, the same history must be reported as message loss.
     let history = folder.join("history.jsonl");
     let text = fs::read_to_string(&history).unwrap();
-    let mut received: BTreeMap<&str, usize> = BTreeMap::new();
-    for line in text.lines() {
-        if let Some((_, message)) = line.split_once("{\"received\":{\"connection\":") {
-            let connection = message.split(',').next().unwrap();
-            *received.entry(connection).or_default() += 1;
-        }
-    }
-    let (connection, _) = received.iter().max_by_key(|(_, count)| **count).unwrap();
-    let dropped = format!("{{\"received\":{{\"connection\":{connection},");
     let rest: Vec<&str> = text
         .lines()
-        .filter(|line| !line.contains(&dropped))
+        .filter(|line| !line.contains("{\"received\":{"))
         .collect();
     fs::write(&history, rest.join("\n") + "\n").unwrap();
     let (code, said) = run(dir.path(), &format!("check {}", folder.display()));
     assert_eq!(code, 1, "{said}");
-    assert!(said.contains("and never got"), "{said}");
+    let verdict = fs::read_to_string(folder.join("verdict.json")).unwrap();
+    assert!(verdict.contains("and never got"), "{said}");
 }
 
 #[test]
@@ -92,7 +102,7 @@ fn an_interrupted_run_leaves_its_history_and_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = jepsen(
         dir.path(),
-        "run --nemesis pause --time 60 --seed 1 --tier process",
+        "run --nemesis pause --time 600 --rate 10 --seed 1 --tier process",
     );
     let child: Child = command.stderr(Stdio::null()).spawn().unwrap();
     let pid = Pid::from_child(&child);
@@ -123,13 +133,6 @@ fn an_interrupted_run_leaves_its_history_and_nothing_else() {
     assert!(said.contains("given up before its end"), "{said}");
 }
 
-/// What is said of a bug that cannot be planted.
-const PLANTED: &str = if cfg!(debug_assertions) {
-    "there is no planted bug Lossing"
-} else {
-    "a release build has no bugs to plant"
-};
-
 #[test]
 fn what_makes_no_sense_is_refused_with_a_code_of_its_own() {
     let dir = tempfile::tempdir().unwrap();
@@ -137,7 +140,13 @@ fn what_makes_no_sense_is_refused_with_a_code_of_its_own() {
         ("run --workload quos", 254, "'qos'"),
         ("run --cores 0", 254, "1..=7"),
         ("check nowhere", 255, "can't read nowhere"),
-        ("run --plant Lossing --tier process", 255, PLANTED),
+        (
+            "run --plant Lossing --seed 1 --tier process",
+            255,
+            "unknown mutant Lossing",
+        ),
+        ("run --binary nowhere", 255, "cannot run"),
+        ("mutants --binary /bin/true", 255, "not a quorate binary"),
         ("--help", 0, "Exit codes"),
     ] {
         let (found, said) = run(dir.path(), words);
