@@ -3,7 +3,7 @@
     python3 deploy/check BINARY
 
 Needs PyYAML, kubernetes-validate, helm, docker-compose, systemd-analyze, etcd, CoreDNS, runc, the
-programs of Kubernetes, and root for network namespaces. `.ci/run deploy` brings them.
+programs of Kubernetes, and root for network namespaces. `.ci/full deploy` brings them.
 """
 
 import signal

@@ -18,7 +18,13 @@ static TREE: LazyLock<Tree> = LazyLock::new(|| {
 /// Guards the guards: rules over an empty tree find nothing.
 #[test]
 fn the_tree_is_there() {
-    for path in ["Cargo.toml", "model/src/lib.rs", ".ci/run", "README.md"] {
+    for path in [
+        "Cargo.toml",
+        "model/src/lib.rs",
+        ".ci/run",
+        ".ci/full",
+        "README.md",
+    ] {
         assert!(TREE.paths.contains(path), "{path} is missing");
     }
     assert!(TREE.rust_files().count() > 30);
