@@ -16,6 +16,7 @@ mod cookie;
 mod crash_points;
 mod data_dir;
 mod dev;
+mod fleet;
 mod hostile;
 mod malice;
 mod own_pki;

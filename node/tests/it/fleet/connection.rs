@@ -1,0 +1,142 @@
+//! A minimal asynchronous MQTT 5 connection, cheap enough to open by the thousand.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::frame::{self, Frame, Split};
+use quorate_mqtt::codec::{decode, encode};
+use quorate_mqtt::packet::{
+    Connect, FilterRequest, Packet, Publish, Subscribe, SubscribeRequests, SubscriptionOptions,
+};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+const SESSION_EXPIRY_S: u32 = 3_600;
+const READ_BYTES: usize = 1_024;
+
+pub(super) struct Connection {
+    stream: TcpStream,
+    input: Vec<u8>,
+    /// Length of the prefix of `input` that has been decoded.
+    consumed: usize,
+    output: Vec<u8>,
+}
+
+impl Connection {
+    pub(super) async fn clean(address: SocketAddr, id: &str) -> io::Result<Self> {
+        let (connection, _) = Self::open(address, Connect::new(Version::V5, id)).await?;
+        Ok(connection)
+    }
+
+    /// Also returns the Session Present flag.
+    pub(super) async fn persistent(address: SocketAddr, id: &str) -> io::Result<(Self, bool)> {
+        let connect = Connect {
+            clean_start: false,
+            session_expiry_s: Some(SESSION_EXPIRY_S),
+            ..Connect::new(Version::V5, id)
+        };
+        Self::open(address, connect).await
+    }
+
+    async fn open(address: SocketAddr, connect: Connect<'_>) -> io::Result<(Self, bool)> {
+        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+        stream.set_nodelay(true)?;
+        let mut connection = Self {
+            stream,
+            input: Vec::new(),
+            consumed: 0,
+            output: Vec::new(),
+        };
+        connection.queue(&Packet::Connect(connect));
+        let session_present = match timeout(CONNECT_TIMEOUT, connection.receive()).await?? {
+            Packet::ConnAck(ack) if !ack.reason.is_error() => ack.session_present,
+            other => return Err(unexpected(&other)),
+        };
+        Ok((connection, session_present))
+    }
+
+    /// Subscribes with QoS 1 and waits for the SUBACK.
+    pub(super) async fn subscribe(&mut self, filters: &[String]) -> io::Result<()> {
+        let requests = filters.iter().map(|filter| FilterRequest {
+            filter,
+            options: SubscriptionOptions::of_qos(QoS::AtLeastOnce),
+        });
+        let mut bytes = Vec::new();
+        SubscribeRequests::write(requests, Version::V5, &mut bytes);
+        self.queue(&Packet::Subscribe(Subscribe {
+            packet_id: PacketId::FIRST,
+            subscription_id: None,
+            user_properties: Default::default(),
+            requests: SubscribeRequests::of(&bytes),
+        }));
+        let granted = |reason: ReasonCode| reason == ReasonCode::GrantedQoS1;
+        match self.receive().await? {
+            Packet::SubAck(ack) if ack.reasons.iter().all(granted) => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Queues a QoS 1 PUBLISH.
+    pub(super) fn queue_publish(&mut self, packet_id: PacketId, topic: &str, payload: &[u8]) {
+        self.queue(&Packet::Publish(Publish {
+            duplicate: false,
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            topic,
+            packet_id: Some(packet_id),
+            topic_alias: None,
+            subscription_ids: Default::default(),
+            properties: Default::default(),
+            payload,
+        }));
+    }
+
+    /// Queued packets are written together when [`Self::receive`] runs out of input.
+    pub(super) fn queue(&mut self, packet: &Packet<'_>) {
+        encode(Version::V5, packet, &mut self.output);
+    }
+
+    /// Returns the next packet. Cancel safe.
+    pub(super) async fn receive(&mut self) -> io::Result<Packet<'_>> {
+        let (first, body_bytes) = loop {
+            let split = frame::split(&self.input[self.consumed..], usize::MAX).unwrap();
+            if let Split::Whole { frame, bytes } = split {
+                self.consumed += bytes;
+                break (frame.first, frame.body.len());
+            }
+            while !self.output.is_empty() {
+                let written = self.stream.write(&self.output).await?;
+                self.output.drain(..written);
+            }
+            self.input.drain(..self.consumed);
+            self.consumed = 0;
+            self.input.reserve(READ_BYTES);
+            if self.stream.read_buf(&mut self.input).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        };
+        let body = &self.input[self.consumed - body_bytes..self.consumed];
+        Ok(decode(Version::V5, Frame { first, body }).unwrap())
+    }
+}
+
+pub(super) fn unexpected(packet: &Packet<'_>) -> io::Error {
+    let reason = match packet {
+        Packet::ConnAck(ack) => Some(ack.reason),
+        Packet::PubAck(ack) => Some(ack.reason),
+        Packet::SubAck(ack) => ack.reasons.iter().find(|reason| reason.is_error()),
+        Packet::Disconnect(disconnect) => Some(disconnect.reason),
+        _ => None,
+    };
+    io::Error::other(match reason {
+        Some(reason) => format!("{}: {reason}", packet.name()),
+        None => format!("unexpected {}", packet.name()),
+    })
+}

@@ -1,0 +1,89 @@
+//! Records the acknowledgement and delivery of every message, and checks delivery order.
+
+use std::time::Instant;
+
+struct Message {
+    topic: usize,
+    /// The preceding message on the same topic.
+    previous: Option<usize>,
+    acked: Option<Instant>,
+    delivered: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counts {
+    pub(super) planned: usize,
+    pub(super) acked: usize,
+    pub(super) delivered: usize,
+    pub(super) duplicates: usize,
+}
+
+pub(super) struct Ledger {
+    messages: Vec<Message>,
+    last_by_topic: Vec<Option<usize>>,
+    counts: Counts,
+}
+
+impl Ledger {
+    pub(super) fn new(topics: usize) -> Self {
+        Self {
+            messages: Vec::new(),
+            last_by_topic: vec![None; topics],
+            counts: Counts::default(),
+        }
+    }
+
+    pub(super) fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    /// Registers the next message on `topic` and returns its ID.
+    pub(super) fn plan(&mut self, topic: usize) -> usize {
+        let id = self.messages.len();
+        self.messages.push(Message {
+            topic,
+            previous: self.last_by_topic[topic].replace(id),
+            acked: None,
+            delivered: None,
+        });
+        self.counts.planned += 1;
+        id
+    }
+
+    pub(super) fn topic(&self, id: usize) -> usize {
+        self.messages[id].topic
+    }
+
+    pub(super) fn record_ack(&mut self, id: usize) {
+        self.messages[id].acked = Some(Instant::now());
+        self.counts.acked += 1;
+    }
+
+    /// QoS 1 allows redelivery, so only first deliveries have to be in order.
+    pub(super) fn record_delivery(&mut self, id: usize) {
+        let message = &self.messages[id];
+        if message.delivered.is_some() {
+            self.counts.duplicates += 1;
+            return;
+        }
+        if let Some(previous) = message.previous {
+            assert!(
+                self.messages[previous].delivered.is_some(),
+                "topic {}: message {id} arrived, but its predecessor {previous} has not",
+                message.topic
+            );
+        }
+        self.messages[id].delivered = Some(Instant::now());
+        self.counts.delivered += 1;
+    }
+
+    /// Delivery times of the messages that were acknowledged but undelivered at `time`.
+    pub(super) fn backlog_deliveries(&self, time: Instant) -> Vec<Instant> {
+        self.messages
+            .iter()
+            .filter(|message| message.acked.is_some_and(|acked| acked <= time))
+            .filter_map(|message| message.delivered)
+            .filter(|delivered| *delivered > time)
+            .collect()
+    }
+}

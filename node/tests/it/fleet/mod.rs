@@ -1,0 +1,131 @@
+//! Full-size fleet events against a cluster of processes with default settings.
+//!
+//! Run these one at a time against a release build:
+//!
+//! ```text
+//! cargo build --release
+//! TEST_QUORATE_BINARY=$PWD/target/release/quorate cargo test -p quorate-node --test it -- \
+//!     --ignored --nocapture --test-threads 1 fleet::
+//! ```
+//!
+//! `FLEET_SESSIONS` overrides the number of sessions. Timings are printed, not asserted.
+
+mod connection;
+mod ledger;
+mod scenario;
+mod workload;
+
+use std::time::{Duration, Instant};
+
+use scenario::{PRIMARY, STANDBY, Scenario};
+use workload::Fleet;
+
+/// Messages per second, over all publishers.
+const RATE: usize = 4_000;
+const MESSAGES: usize = 20 * RATE;
+
+fn session_count(default: usize) -> usize {
+    std::env::var("FLEET_SESSIONS").map_or(default, |count| {
+        count.parse().expect("FLEET_SESSIONS must be a number")
+    })
+}
+
+#[test]
+#[ignore = "full-size scenario; needs a release binary"]
+fn backlog_is_delivered_after_replicant_failover() {
+    let sessions = session_count(8_000);
+    let mut scenario = Scenario::start(Fleet {
+        sessions,
+        filters_per_session: 1,
+        topic_bytes: 24,
+        wildcard: false,
+    });
+    scenario.subscribe();
+    scenario.publish((0..sessions).cycle().take(MESSAGES), RATE);
+    scenario.wait_acked(MESSAGES / 10);
+
+    let killed = Instant::now();
+    scenario.kill_primary();
+    let reconnected = scenario.wait_connected(sessions);
+    scenario.wait_delivered();
+    scenario.report_recovery(killed, reconnected);
+}
+
+#[test]
+#[ignore = "full-size scenario; needs a release binary"]
+fn offline_wildcard_sessions_catch_up_despite_core_failure() {
+    let sessions = session_count(10_000);
+    let mut scenario = Scenario::start(Fleet {
+        sessions,
+        filters_per_session: 1,
+        topic_bytes: 24,
+        wildcard: true,
+    });
+    scenario.subscribe();
+    scenario.disconnect();
+    scenario.publish((0..sessions).cycle().take(MESSAGES), RATE);
+    scenario.wait_acked(MESSAGES);
+
+    let started = Instant::now();
+    scenario.resume(STANDBY, Duration::from_secs(5));
+    scenario.wait_connected(sessions / 4);
+    scenario.kill_core_followed_by(STANDBY);
+    let reconnected = scenario.wait_connected(sessions);
+    scenario.wait_delivered();
+    scenario.report_recovery(started, reconnected);
+}
+
+#[test]
+#[ignore = "full-size scenario; needs a release binary"]
+fn mass_disconnect_does_not_force_snapshots() {
+    let fleet = Fleet {
+        sessions: session_count(5_000),
+        filters_per_session: 50,
+        topic_bytes: 100,
+        wildcard: false,
+    };
+    // The step is coprime with 50, so a sample covers every session and every filter position.
+    let sample = |first: usize| (first..fleet.topics()).step_by(11);
+    let mut scenario = Scenario::start(fleet);
+    scenario.require_stability();
+    scenario.subscribe();
+    scenario.disconnect();
+    scenario.probe();
+
+    scenario.resume(PRIMARY, Duration::ZERO);
+    scenario.wait_connected(fleet.sessions);
+    scenario.publish(sample(0), RATE);
+    scenario.wait_delivered();
+    scenario.probe();
+
+    let killed = scenario.kill_primary();
+    scenario.wait_connected(fleet.sessions);
+    // Marking the node down removes all of its routes, which is another large change.
+    scenario.wait_marked_down(&killed);
+    scenario.publish(sample(1), RATE);
+    scenario.wait_delivered();
+    scenario.probe();
+}
+
+#[test]
+#[ignore = "full-size scenario; needs a release binary"]
+fn client_with_huge_filters_does_not_force_snapshots() {
+    let fleet = Fleet {
+        sessions: 1,
+        filters_per_session: 1_024,
+        topic_bytes: 16 * 1_024,
+        wildcard: false,
+    };
+    let mut scenario = Scenario::start(fleet);
+    scenario.require_stability();
+    scenario.subscribe();
+    for replicant in [PRIMARY, STANDBY] {
+        scenario.disconnect();
+        scenario.probe();
+        scenario.resume(replicant, Duration::ZERO);
+        scenario.wait_connected(1);
+        scenario.publish(0..fleet.topics(), 250);
+        scenario.wait_delivered();
+        scenario.probe();
+    }
+}

@@ -1,0 +1,274 @@
+//! The clients of a scenario: subscribing devices, publishers and probes.
+//!
+//! Retry loops are bounded by the timeouts of the scenario that owns the tasks.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use quorate_mqtt::packet::{Acknowledgement, Packet};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use tokio::sync::Semaphore;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use super::connection::{Connection, unexpected};
+use super::ledger::Ledger;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
+/// Below the broker's default Receive Maximum.
+const PUBLISH_WINDOW: usize = 1_000;
+const PAYLOAD_BYTES: usize = 64;
+/// Keeps a SUBSCRIBE with 16 KiB filters below the default Maximum Packet Size.
+const FILTERS_PER_PACKET: usize = 50;
+/// Devices subscribe gradually, so that setup is not a fleet event of its own.
+const CONCURRENT_SUBSCRIBES: usize = 100;
+
+/// The shape of a fleet. Topics are numbered, and each matches one filter of one session.
+#[derive(Clone, Copy)]
+pub(super) struct Fleet {
+    pub(super) sessions: usize,
+    pub(super) filters_per_session: usize,
+    pub(super) topic_bytes: usize,
+    pub(super) wildcard: bool,
+}
+
+impl Fleet {
+    pub(super) fn topics(self) -> usize {
+        self.sessions * self.filters_per_session
+    }
+
+    fn topics_of(self, device: usize) -> Range<usize> {
+        device * self.filters_per_session..(device + 1) * self.filters_per_session
+    }
+
+    fn topic_name(self, topic: usize) -> String {
+        let mut name = format!("fleet/{topic}/");
+        name.push_str(&"x".repeat(self.topic_bytes - name.len()));
+        name
+    }
+
+    fn filter(self, topic: usize) -> String {
+        match (self.wildcard, topic % 2) {
+            (false, _) => self.topic_name(topic),
+            (true, 0) => format!("fleet/{topic}/#"),
+            (true, _) => format!("+/{topic}/+"),
+        }
+    }
+}
+
+pub(super) struct PlannedMessage {
+    pub(super) id: usize,
+    pub(super) topic: usize,
+    pub(super) due: Instant,
+}
+
+/// State shared between the client tasks and the test thread.
+pub(super) struct State {
+    /// The replicant that devices connect to, as a load balancer would choose it.
+    pub(super) target: SocketAddr,
+    /// Devices that are subscribed and connected to `target`.
+    pub(super) connected: usize,
+    pub(super) last_connect: Instant,
+    /// Refused and lost connections, by cause.
+    pub(super) errors: BTreeMap<String, usize>,
+    pub(super) ledger: Ledger,
+}
+
+pub(super) struct Workload {
+    pub(super) fleet: Fleet,
+    state: Mutex<State>,
+    subscribe_permits: Semaphore,
+}
+
+impl Workload {
+    pub(super) fn new(fleet: Fleet, target: SocketAddr) -> Self {
+        Self {
+            fleet,
+            state: Mutex::new(State {
+                target,
+                connected: 0,
+                last_connect: Instant::now(),
+                errors: BTreeMap::new(),
+                ledger: Ledger::new(fleet.topics()),
+            }),
+            subscribe_permits: Semaphore::new(CONCURRENT_SUBSCRIBES),
+        }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        // Poisoning would bury one failed assertion under thousands of further panics.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends further connections to `target`. The caller ends the existing ones.
+    pub(super) fn redirect(&self, target: SocketAddr) {
+        let mut state = self.state();
+        state.target = target;
+        state.connected = 0;
+    }
+
+    fn record_error(&self, error: &io::Error) {
+        *self.state().errors.entry(error.to_string()).or_default() += 1;
+    }
+
+    /// Keeps a device connected: it reconnects at once, and pauses only after a failed attempt.
+    pub(super) async fn run_device(
+        self: Arc<Self>,
+        device: usize,
+        mut resume: bool,
+        delay: Duration,
+    ) {
+        sleep(delay).await;
+        loop {
+            let address = self.state().target;
+            match self.connect_device(address, device, resume).await {
+                Ok(connection) => {
+                    resume = true;
+                    self.record_connect(address);
+                    let Err(error) = self.consume(connection, device).await;
+                    self.record_disconnect(address);
+                    self.record_error(&error);
+                }
+                Err(error) => {
+                    self.record_error(&error);
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn record_connect(&self, address: SocketAddr) {
+        let mut state = self.state();
+        if state.target == address {
+            state.connected += 1;
+            state.last_connect = Instant::now();
+        }
+    }
+
+    fn record_disconnect(&self, address: SocketAddr) {
+        let mut state = self.state();
+        if state.target == address {
+            state.connected -= 1;
+        }
+    }
+
+    async fn connect_device(
+        &self,
+        address: SocketAddr,
+        device: usize,
+        resume: bool,
+    ) -> io::Result<Connection> {
+        let id = format!("device-{device}");
+        if resume {
+            let (connection, session_present) = Connection::persistent(address, &id).await?;
+            assert!(session_present, "{id} lost its session");
+            return Ok(connection);
+        }
+        let _permit = self.subscribe_permits.acquire().await.unwrap();
+        let (mut connection, _) = Connection::persistent(address, &id).await?;
+        let topics = self.fleet.topics_of(device);
+        let filters: Vec<String> = topics.map(|topic| self.fleet.filter(topic)).collect();
+        for chunk in filters.chunks(FILTERS_PER_PACKET) {
+            connection.subscribe(chunk).await?;
+        }
+        Ok(connection)
+    }
+
+    async fn consume(&self, mut connection: Connection, device: usize) -> io::Result<Infallible> {
+        let topics = self.fleet.topics_of(device);
+        loop {
+            let publish = match connection.receive().await? {
+                Packet::Publish(publish) => publish,
+                other => return Err(unexpected(&other)),
+            };
+            let id = usize::from_le_bytes(*publish.payload.first_chunk().unwrap());
+            let packet_id = publish.packet_id.expect("delivery must use QoS 1");
+            let ack = Acknowledgement::new(packet_id, ReasonCode::Success);
+            connection.queue(&Packet::PubAck(ack));
+
+            let mut state = self.state();
+            let topic = state.ledger.topic(id);
+            assert!(
+                topics.contains(&topic),
+                "device {device} is not subscribed to topic {topic}"
+            );
+            state.ledger.record_delivery(id);
+        }
+    }
+
+    /// Publishes each message when it is due. The publishers' replicant is never killed, so a
+    /// refused message or a lost connection fails the test.
+    pub(super) async fn run_publisher(
+        self: Arc<Self>,
+        address: SocketAddr,
+        client_id: String,
+        mut plan: VecDeque<PlannedMessage>,
+    ) {
+        let mut connection = self.connect_with_retry(address, &client_id).await;
+        let mut inflight: HashMap<PacketId, usize> = HashMap::new();
+        let mut packet_id = PacketId::FIRST;
+        let mut payload = [0_u8; PAYLOAD_BYTES];
+        let mut ticks = interval(PUBLISH_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        while !plan.is_empty() || !inflight.is_empty() {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                packet = connection.receive() => {
+                    let acked = match packet {
+                        Ok(Packet::PubAck(ack)) if !ack.reason.is_error() => ack.packet_id,
+                        other => panic!("{client_id} expected a PUBACK, got {other:?}"),
+                    };
+                    let id = inflight.remove(&acked).expect("unknown packet ID");
+                    self.state().ledger.record_ack(id);
+                    continue;
+                }
+            }
+            let now = Instant::now();
+            let due = plan.partition_point(|message| message.due <= now);
+            let count = due.min(PUBLISH_WINDOW - inflight.len());
+            for message in plan.drain(..count) {
+                payload[..size_of::<usize>()].copy_from_slice(&message.id.to_le_bytes());
+                let topic = self.fleet.topic_name(message.topic);
+                connection.queue_publish(packet_id, &topic, &payload);
+                inflight.insert(packet_id, message.id);
+                packet_id = packet_id.next();
+            }
+        }
+    }
+
+    /// Sends one message between two new clients. `name` must be unique.
+    pub(super) async fn run_probe(self: Arc<Self>, name: String, from: SocketAddr, to: SocketAddr) {
+        let mut subscriber = self.connect_with_retry(to, &format!("{name}-sub")).await;
+        let mut publisher = self.connect_with_retry(from, &format!("{name}-pub")).await;
+        let filters = std::slice::from_ref(&name);
+        subscriber
+            .subscribe(filters)
+            .await
+            .expect("probe failed to subscribe");
+        publisher.queue_publish(PacketId::FIRST, &name, b"probe");
+        match publisher.receive().await {
+            Ok(Packet::PubAck(ack)) => assert_eq!(ack.reason, ReasonCode::Success),
+            other => panic!("{name} expected a PUBACK, got {other:?}"),
+        }
+        match subscriber.receive().await {
+            Ok(Packet::Publish(publish)) => assert_eq!(publish.payload, b"probe"),
+            other => panic!("{name} expected a PUBLISH, got {other:?}"),
+        }
+    }
+
+    async fn connect_with_retry(&self, address: SocketAddr, id: &str) -> Connection {
+        loop {
+            match Connection::clean(address, id).await {
+                Ok(connection) => return connection,
+                Err(error) => self.record_error(&error),
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
