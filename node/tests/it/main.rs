@@ -13,6 +13,7 @@ mod commands;
 mod common;
 mod config;
 mod cookie;
+mod corruption;
 mod crash_points;
 mod data_dir;
 mod dev;

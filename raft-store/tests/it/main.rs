@@ -5,6 +5,7 @@
 mod common;
 mod corruption;
 mod faulty_disk;
+mod lost_writes;
 mod mutants;
 mod power_loss;
 mod recovery;
