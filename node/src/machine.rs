@@ -10,7 +10,7 @@ use quorate_core::tier::FaultPoint;
 use quorate_core::tier::{DiskError, NodeIdentity, Surroundings};
 use quorate_core::{IoMode, SystemClock, WallClock};
 use quorate_model::ids::{NodeId, Timestamp};
-use quorate_raft_store::{Engine, SegmentEngine, SledEngine, StoreError};
+use quorate_raft_store::{Engine, SegmentEngine, SledEngine, StoreError, Tree};
 use quorate_replicant::{self as replicant, ReplicantIdentity};
 use ring::rand::{SecureRandom, SystemRandom};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -49,6 +49,10 @@ impl Surroundings for Machine {
 
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
         let engine = SledEngine::open(&self.dir.store(node))?;
+        // Only a store that was never written to may get an empty message log.
+        if engine.last(Tree::Meta)?.is_none() {
+            SegmentEngine::reserve_several(&self.dir.message_log(node))?;
+        }
         Ok(Arc::new(engine))
     }
 
@@ -61,7 +65,7 @@ impl Surroundings for Machine {
     }
 
     fn has_store(&self, node: NodeId) -> bool {
-        self.dir.store(node).exists()
+        SledEngine::exists(&self.dir.store(node))
     }
 
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {

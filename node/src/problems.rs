@@ -6,6 +6,7 @@ use quorate_core::{ProposeError, StartError};
 use quorate_model::cluster::ClusterName;
 use quorate_model::reply::Rejection;
 use quorate_model::rules::{JoinRefusal, LeaveRefusal};
+use quorate_raft_store::{RECOVERY_ADVICE, StoreError};
 use quorate_replicant::ReplicantError;
 use quorate_transport::admission::{AdmissionRefusal, AskError};
 use quorate_transport::{CredentialsError, VisitError};
@@ -267,14 +268,13 @@ pub(crate) fn of_node(error: &NodeError) -> Problem {
              (quorate node leave, while it runs) or use another node.data_dir"
         )),
         NodeError::Promised { .. } => told(Code::Configuration).with_hint(EMPTY_DIR),
-        NodeError::Outlived => told(Code::Configuration).with_hint(
-            "have the others force this node to leave, remove the directory, and let it join again",
-        ),
-        NodeError::LogLost { .. } => told(Code::Configuration).with_hint(
-            "something has removed a part of the data directory: put it back if it was only \
-             moved, but never from a copy of another day; or have the others force this node to \
-             leave, remove the directory, and let it join again",
-        ),
+        NodeError::Outlived => told(Code::Configuration).with_hint(RECOVERY_ADVICE),
+        NodeError::LogLost { .. } => told(Code::Configuration)
+            .with_hint("if the raft-ID directory was only moved or is not mounted, put it back"),
+        NodeError::Store(StoreError::Corrupt { .. })
+        | NodeError::Start(StartError::Store(StoreError::Corrupt { .. })) => {
+            told(Code::Configuration)
+        }
         NodeError::OtherCertificate { .. } => told(Code::Configuration).with_hint(URI_NAME),
         NodeError::Socket(_) => told(Code::Unavailable)
             .with_hint("another process has that UDP port: set transport.bind, or stop it"),

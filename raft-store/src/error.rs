@@ -3,6 +3,15 @@ use std::fmt::Display;
 use openraft::{AnyError, StorageError, StorageIOError};
 use quorate_model::frame::FrameError;
 
+/// What an operator can safely do about a core whose store is unusable. The order matters:
+/// `force-leave` succeeds only if the other cores can carry on without this one.
+pub const RECOVERY_ADVICE: &str = "Keep this node stopped; do not delete files from its data \
+    directory or restore an older copy. On a healthy core, run `quorate cluster force-leave NAME` \
+    with this node's name; if there is no majority, start the other cores first. Only after that \
+    succeeds, move the whole data directory aside, start this node and join it again. If this is \
+    the only core or no majority can return, keep the directory, which may be the only copy, and \
+    see \"A corrupt store\" in docs/operate.md";
+
 /// What went wrong with the store. The node stops on the first one: a Raft
 /// node that guesses what its disk holds is worse than a dead one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -16,10 +25,7 @@ pub enum StoreError {
         place: String,
         cause: String,
     },
-    #[error(
-        "{place} is corrupt: {detail}; nothing was changed: restore the data directory, \
-         or remove this node from the cluster and let it join again with an empty one"
-    )]
+    #[error("{place} is corrupt: {detail}. {advice}", advice = RECOVERY_ADVICE)]
     Corrupt { place: String, detail: String },
     #[error(
         "{place} was written in format version {found}, this build knows up to {known}; \
@@ -32,8 +38,7 @@ pub enum StoreError {
     },
     #[error(
         "{place} has another layout than this build's; nothing was changed: run the build \
-         that wrote it, or remove this node from the cluster and let it join again with an \
-         empty directory"
+         that wrote it"
     )]
     OtherLayout { place: String },
     #[error("snapshot {snapshot} was refused, the state is untouched: {detail}")]

@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use crate::disk::{create_durably, failed, read_directory, sync_file};
+use crate::watermark::Watermark;
 use crate::{StoreError, disk};
 
 /// The files under a sled database, and what sled leaves out to make them
@@ -22,6 +23,15 @@ pub(crate) struct SledDisk {
 
 /// There while sled makes a database. What a kill leaves of that, sled may take for damage.
 const UNFINISHED: &str = "unfinished";
+
+/// Whether [`prepare`] would keep what is in `directory` rather than start a new database.
+pub(crate) fn exists(directory: &Path) -> bool {
+    match fs::read_dir(directory) {
+        Ok(mut entries) => entries.next().is_some() && !directory.join(UNFINISHED).exists(),
+        // Opening the database reports any other error.
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    }
+}
 
 /// Creates `directory` and makes its entry durable; removes what a crash left that sled would
 /// refuse to open: half a snapshot of its own, or a database that was never there as a whole.
@@ -47,10 +57,11 @@ pub(crate) fn prepare(directory: &Path) -> Result<(), StoreError> {
         };
         removed.map_err(|error| failed("remove", &path, &error))?;
     }
-    match is_empty {
-        true => disk::mark(&mark),
-        false => Ok(()),
+    if is_empty || is_unfinished {
+        disk::mark(&mark)?;
+        Watermark::create(directory)?;
     }
+    Ok(())
 }
 
 /// The database is there, and durable.

@@ -1,17 +1,19 @@
 use std::mem::ManuallyDrop;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::{fmt, panic};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::{fmt, io, panic};
 
 use sled::Transactional;
 use sled::transaction::{TransactionError, UnabortableTransactionError};
 
 use crate::batches::BATCH_BYTES;
 use crate::parts::PART_LIMIT;
+use crate::sled_digest::SledDigest;
 use crate::sled_disk::SledDisk;
 use crate::sled_watch::SledWatch;
+use crate::watermark::Watermark;
 use crate::{Engine, Pair, StoreError, Tree, Write, batches, sled_disk};
 
 /// sled fills a buffer of this size before it takes the next. What is larger than a
@@ -54,6 +56,8 @@ pub struct SledEngine {
     db: ManuallyDrop<sled::Db>,
     trees: [sled::Tree; 3],
     disk: SledDisk,
+    /// Locked for the whole of each write and sync.
+    integrity: Mutex<Integrity>,
     /// sled's log position at the last sync.
     synced_position: AtomicI64,
     /// Weight of what was written since the last flush.
@@ -62,7 +66,18 @@ pub struct SledEngine {
     watch: ManuallyDrop<SledWatch>,
 }
 
+/// What the next start uses to detect lost writes.
+struct Integrity {
+    digest: SledDigest,
+    watermark: Watermark,
+}
+
 impl SledEngine {
+    /// Whether `path` holds a database, intact or not. If not, [`Self::open`] creates one.
+    pub fn exists(path: &Path) -> bool {
+        sled_disk::exists(path)
+    }
+
     /// Opens or creates the database in the directory `path`.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         Self::open_with(path, &SledOptions::default())
@@ -70,6 +85,7 @@ impl SledEngine {
 
     pub fn open_with(path: &Path, options: &SledOptions) -> Result<Self, StoreError> {
         sled_disk::prepare(path)?;
+        let watermark = Watermark::open(path)?;
         let config = sled::Config::new()
             .path(path)
             .segment_size(SEGMENT_BYTES)
@@ -84,6 +100,9 @@ impl SledEngine {
                 return Err(StoreError::corrupt(path.join("db").display(), detail));
             }
         };
+        let data_path = path.join("db");
+        let digest = SledDigest::recover(&data_path, &db, &trees)?;
+        watermark.check(&data_path, digest.batches())?;
         let disk = SledDisk::open(path)?;
         db.flush()
             .map_err(|error| failed("write", &disk.data_path(), &error))?;
@@ -96,6 +115,7 @@ impl SledEngine {
             db: ManuallyDrop::new(db),
             trees,
             disk,
+            integrity: Mutex::new(Integrity { digest, watermark }),
             synced_position: AtomicI64::new(position),
             unflushed_bytes: AtomicUsize::new(0),
             failure: OnceLock::new(),
@@ -118,11 +138,18 @@ impl SledEngine {
 
     /// Runs a change unless one failed before: sled does not recover from an
     /// I/O error in the same process.
-    fn change(&self, change: impl FnOnce() -> Result<(), StoreError>) -> Result<(), StoreError> {
+    fn change(
+        &self,
+        change: impl FnOnce(&mut Integrity) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let mut integrity = self
+            .integrity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if let Some(error) = self.failure.get() {
             return Err(error.clone());
         }
-        change().map_err(|error| self.failure.get_or_init(|| error).clone())
+        change(&mut integrity).map_err(|error| self.failure.get_or_init(|| error).clone())
     }
 
     fn write_batch(&self, mut batch: Vec<Write>) -> sled::Result<()> {
@@ -235,12 +262,17 @@ fn log_position(db: &sled::Db) -> i64 {
     db.context.pagecache.log.stable_offset()
 }
 
-fn not_opened(path: &Path, error: &sled::Error) -> StoreError {
+pub(crate) fn not_opened(path: &Path, error: &sled::Error) -> StoreError {
     match error {
         // Of what sled checks, the size of the segments is all that a build may choose.
         sled::Error::Unsupported(_) => StoreError::OtherLayout {
             place: path.display().to_string(),
         },
+        // sled's index refers to a page that the file no longer has.
+        sled::Error::ReportableBug(_) => StoreError::corrupt(path.display(), error),
+        sled::Error::Io(cause) if cause.kind() == io::ErrorKind::UnexpectedEof => {
+            StoreError::corrupt(path.display(), "it is truncated")
+        }
         other => failed("open", path, other),
     }
 }
@@ -257,15 +289,19 @@ fn failed(operation: &'static str, path: &Path, error: &sled::Error) -> StoreErr
 impl Engine for SledEngine {
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
         let weight = batch.iter().map(batches::weight).sum();
-        self.change(|| {
-            let written = self.write_batch(batch);
+        self.change(|integrity| {
+            let prepared = integrity.digest.prepare(&self.db, &self.trees, &batch);
+            let written = prepared.and_then(|()| self.write_batch(batch));
             written.map_err(|error| failed("write", &self.data_path(), &error))?;
             self.pace(weight)
         })
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.change(|| self.sync_now())
+        self.change(|integrity| {
+            self.sync_now()?;
+            integrity.watermark.advance(integrity.digest.batches())
+        })
     }
 
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {

@@ -4,7 +4,7 @@ use quorate_model::cluster::ClusterName;
 use quorate_model::ids::NodeId;
 use quorate_model::member::Roles;
 use quorate_model::node_name::NodeName;
-use quorate_raft_store::StoreError;
+use quorate_raft_store::{RECOVERY_ADVICE, StoreError};
 use quorate_transport::{AuthorityError, CredentialsError, TransportError};
 
 use crate::core::StartError;
@@ -55,7 +55,7 @@ pub enum NodeError {
          it forms one alone"
     )]
     Promised { founder: NodeName },
-    #[error("the log of node {node} is gone, and with it what this node has promised to others")]
+    #[error("the Raft store of node {node} is missing. {advice}", advice = RECOVERY_ADVICE)]
     LogLost { node: NodeId },
     #[error(
         "another life of this node has begun: its data directory was copied, or set back to an \

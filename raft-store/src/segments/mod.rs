@@ -24,6 +24,9 @@ use crate::segments::key::Key;
 use crate::segments::state::State;
 use crate::{Engine, Pair, StoreError, Tree, Write, disk};
 
+/// Extension of the staging directory in which a set of engines is created.
+const STAGING: &str = "unfinished";
+
 /// What may be chosen about the files.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentOptions {
@@ -66,18 +69,26 @@ impl SegmentEngine {
         })
     }
 
-    /// Opens several of them below one directory: all new the first time, and none of them new
-    /// later. One that is missing has been lost, and what it promised with it.
+    /// Allows [`Self::open_several`] to create engines in `directory`, once.
+    pub fn reserve_several(directory: &Path) -> Result<(), StoreError> {
+        disk::create_durably(&directory.with_extension(STAGING))
+    }
+
+    /// Opens `count` engines below `directory`. The first call after [`Self::reserve_several`]
+    /// creates all of them atomically; at any other time a missing engine is corruption.
     pub fn open_several(directory: &Path, count: u8) -> Result<Vec<Self>, StoreError> {
         let names = || (0..count).map(|number| number.to_string());
-        let mark = directory.with_extension("made");
-        if !directory.exists() && !mark.exists() {
-            let unfinished = directory.with_extension("unfinished");
-            disk::remove_directory(&unfinished)?;
+        let staging = directory.with_extension(STAGING);
+        if directory.exists() {
+            // A killed process may not have synced the rename below.
+            disk::create_durably(directory)?;
+        } else if staging.exists() {
             for name in names() {
-                Self::open(&unfinished.join(name))?;
+                let path = staging.join(name);
+                disk::remove_directory(&path)?;
+                Self::open(&path)?;
             }
-            disk::rename(&unfinished, directory)?;
+            disk::rename(&staging, directory)?;
         }
         let open = |name: String| {
             let path = directory.join(name);
@@ -86,9 +97,7 @@ impl SegmentEngine {
                 false => Err(StoreError::corrupt(path.display(), "it is missing")),
             }
         };
-        let opened = names().map(open).collect::<Result<_, _>>()?;
-        disk::mark(&mark)?;
-        Ok(opened)
+        names().map(open).collect()
     }
 
     /// Nobody can say what the disk holds after an error, so nothing is written any more.

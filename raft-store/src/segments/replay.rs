@@ -11,13 +11,19 @@ use crate::segments::frame::{
 use crate::segments::index::Place;
 use crate::segments::spares::{Spares, segments};
 use crate::segments::state::{Segment, State};
+use crate::watermark::Watermark;
 
 pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, StoreError> {
     let paths = segments(directory)?;
     // Checked before anything is removed.
     let files = paths.iter().map(|path| open_segment(path));
     let files = files.collect::<Result<Vec<_>, _>>()?;
-    let mut state = State::new(Spares::open(directory, options)?);
+    // Created before the first segment, so segments without a watermark mean that it was lost.
+    if files.is_empty() && !Watermark::exists(directory)? {
+        Watermark::create(directory)?;
+    }
+    let watermark = Watermark::open(directory)?;
+    let mut state = State::new(Spares::open(directory, options)?, watermark);
     let mut next: Option<(u64, u64)> = None;
     for segment in files {
         let SegmentHead {
@@ -37,6 +43,7 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
         let frames = replay(&mut state, segment)?;
         next = Some((number + 1, frames));
     }
+    state.check_complete(directory)?;
     state.begin()?;
     Ok(state)
 }

@@ -1,5 +1,6 @@
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
 use std::sync::Arc;
 
 use crate::segments::file::SegmentFile;
@@ -7,6 +8,7 @@ use crate::segments::frame::{BLOCK_BYTES, Frame, SegmentHead, whole_blocks};
 use crate::segments::index::{Index, Place};
 use crate::segments::key::Key;
 use crate::segments::spares::Spares;
+use crate::watermark::Watermark;
 use crate::{StoreError, Tree, Write};
 
 /// A frame that has become as large as this is written without being asked for.
@@ -26,6 +28,7 @@ pub(crate) struct State {
     /// Where in the newest segment the frame goes.
     at: usize,
     spares: Spares,
+    watermark: Watermark,
 }
 
 #[derive(Debug)]
@@ -69,7 +72,7 @@ impl Segment {
 
 impl State {
     /// With nothing but the files; [`State::found`] says what is in them.
-    pub(crate) fn new(spares: Spares) -> Self {
+    pub(crate) fn new(spares: Spares, watermark: Watermark) -> Self {
         Self {
             segments: VecDeque::new(),
             index: Index::default(),
@@ -77,6 +80,7 @@ impl State {
             next_frame: 0,
             at: 0,
             spares,
+            watermark,
         }
     }
 
@@ -88,6 +92,20 @@ impl State {
 
     pub(crate) fn go_on_at(&mut self, at: usize, next_frame: u64) {
         (self.at, self.next_frame) = (at, next_frame);
+    }
+
+    /// Fails if the replayed segments lack acknowledged frames at either end.
+    pub(crate) fn check_complete(&self, directory: &Path) -> Result<(), StoreError> {
+        let first = self.watermark.first_segment();
+        if self
+            .segments
+            .front()
+            .is_some_and(|oldest| oldest.head.number > first)
+        {
+            let detail = format!("segment {first} is missing");
+            return Err(StoreError::corrupt(directory.display(), detail));
+        }
+        self.watermark.check(directory, self.next_frame)
     }
 
     /// Begins the first segment if there is none.
@@ -155,6 +173,7 @@ impl State {
     /// Returns when all that was written is durable.
     pub(crate) fn sync(&mut self) -> Result<(), StoreError> {
         self.flush()?;
+        self.watermark.advance(self.next_frame)?;
         self.free_oldest()?;
         self.prepare()
     }
@@ -228,6 +247,7 @@ impl State {
                 }
             }
             self.flush()?;
+            self.watermark.release_segment(number, self.next_frame)?;
             drop(file);
             let Some(freed) = self.segments.pop_front() else {
                 break;

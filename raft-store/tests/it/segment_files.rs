@@ -134,7 +134,8 @@ fn a_log_that_moves_on_takes_no_more_room() {
         engine.sync().unwrap();
     }
     // 50 entries of a block each are 200 KiB.
-    let files = std::fs::read_dir(directory.path()).unwrap().count();
+    // The watermark file is not counted.
+    let files = std::fs::read_dir(directory.path()).unwrap().count() - 1;
     assert!(files <= 10, "{files} files");
     drop(engine);
     let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
@@ -201,6 +202,14 @@ fn refusal(directory: &Path) -> String {
 #[test]
 fn half_a_frame_at_the_end_was_never_promised() {
     let directory = written();
+    // A crash during a write leaves the watermark as it was before.
+    let watermark = directory.path().join("watermark");
+    let before = std::fs::read(&watermark).unwrap();
+    let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
+    engine.write(vec![put(Tree::Log, 40, 1_000)]).unwrap();
+    engine.sync().unwrap();
+    drop(engine);
+    std::fs::write(&watermark, before).unwrap();
     let newest = segments(directory.path()).pop().unwrap();
     let bytes = std::fs::read(&newest).unwrap();
     let mut blocks = bytes.chunks(BLOCK as usize);
@@ -208,12 +217,12 @@ fn half_a_frame_at_the_end_was_never_promised() {
     let last = last.unwrap() as u64 * BLOCK;
     overwrite(&newest, last + 500, &[0xa5; 100]);
     let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
-    assert_eq!(contents(&engine).len(), 39);
+    assert_eq!(contents(&engine).len(), 40);
     engine.write(vec![put(Tree::Log, 77, 10)]).unwrap();
     engine.sync().unwrap();
     drop(engine);
     let engine = SegmentEngine::open_with(directory.path(), SMALL).unwrap();
-    assert_eq!(contents(&engine).len(), 40);
+    assert_eq!(contents(&engine).len(), 41);
 }
 
 #[test]

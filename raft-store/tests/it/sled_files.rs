@@ -5,7 +5,6 @@ use quorate_raft_store::{Engine as _, SledEngine, Tree, Write};
 
 use crate::common::open_sled;
 
-const END: [u8; 16] = [0xff; 16];
 
 fn put(engine: &SledEngine, key: Vec<u8>, value: Vec<u8>) {
     let tree = Tree::Log;
@@ -74,22 +73,8 @@ fn damage_to_sled_files_does_not_go_unseen() {
             block.fill(0xa5);
         }
         std::fs::write(&path, bytes).unwrap();
-        let lost = match SledEngine::open(copy.path()) {
-            Err(error) => {
-                assert!(
-                    error.to_string().contains(copy.path().to_str().unwrap()),
-                    "{error}"
-                );
-                true
-            }
-            // What sled itself takes for the end of its log is found by the
-            // records above it.
-            Ok(engine) => {
-                let pairs = engine.range(Tree::Log, &[], &END, usize::MAX);
-                !pairs.is_ok_and(|pairs| pairs.len() == 200)
-            }
-        };
-        assert!(lost, "the damage to `{name}` went unseen");
+        let error = SledEngine::open(copy.path()).unwrap_err().to_string();
+        assert!(error.contains(copy.path().to_str().unwrap()), "{error}");
     }
 }
 
@@ -100,6 +85,10 @@ fn segments_of_another_size_are_refused() {
     let other = sled::Config::new().path(directory.path());
     drop(other.segment_size(8 << 20).open().unwrap());
     wait_until_unlocked(&directory.path().join("db"));
+    let empty = tempfile::tempdir().unwrap();
+    drop(SledEngine::open(empty.path()).unwrap());
+    let watermark = directory.path().join("watermark");
+    std::fs::copy(empty.path().join("watermark"), watermark).unwrap();
     let before = std::fs::read(directory.path().join("db")).unwrap();
     let error = open_sled(directory.path()).unwrap_err().to_string();
     assert!(error.contains("has another layout"), "{error}");

@@ -270,7 +270,8 @@ async fn a_purge_gives_its_room_back_though_nothing_is_written_after_it() {
     let engine = SegmentEngine::open_with(directory.path(), options).unwrap();
     let mut opened = open_engine(Arc::new(engine)).unwrap();
     append(&mut opened, 0..100).await;
-    let files = || std::fs::read_dir(directory.path()).unwrap().count();
+    // The watermark file is not counted.
+    let files = || std::fs::read_dir(directory.path()).unwrap().count() - 1;
     let before = files();
     snapshot(&mut opened).await;
     opened.log.purge(log_id(1, 98)).await.unwrap();

@@ -1,0 +1,174 @@
+//! A running digest of a sled database's contents.
+//!
+//! When sled finds damage in an older part of its log, it skips the rest of that segment
+//! and replays the later ones, so the newest write can survive while a vote is lost.
+//!
+//! Each batch is preceded by an intent record with the digest before and after it. A crash
+//! leaves a prefix of all writes, so intact contents match one of the two. Updating the
+//! digest atomically with the batch would need a much slower sled transaction.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::sled_engine::not_opened;
+use crate::{StoreError, Tree, Write, disk};
+
+/// Key of the intent record in sled's default tree, which holds nothing else.
+const INTENT_KEY: &[u8] = b"intent";
+
+/// How long the scan at startup may go without reading a key.
+const STALL_SECONDS: u32 = 60;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SledDigest {
+    batches: u64,
+    /// XOR of the hashes of all key-value pairs.
+    hash: u64,
+}
+
+impl SledDigest {
+    /// Batches applied since the database was created.
+    pub(crate) fn batches(self) -> u64 {
+        self.batches
+    }
+
+    /// Writes the intent record for `batch`, which the caller must apply next.
+    pub(crate) fn prepare(
+        &mut self,
+        db: &sled::Db,
+        trees: &[sled::Tree; 3],
+        batch: &[Write],
+    ) -> sled::Result<()> {
+        let mut hash = self.hash;
+        let mut seen = BTreeSet::new();
+        // Only the last write to each key takes effect.
+        for write in batch.iter().rev() {
+            let (Write::Put { tree, key, .. } | Write::Remove { tree, key }) = write;
+            if !seen.insert((tree, key)) {
+                continue;
+            }
+            if let Some(old) = trees[tree.number()].get(key)? {
+                hash ^= hash_pair(*tree, key, &old);
+            }
+            if let Write::Put { value, .. } = write {
+                hash ^= hash_pair(*tree, key, value);
+            }
+        }
+        let batches = self.batches + 1;
+        let intent = [self.batches, self.hash, batches, hash].map(u64::to_le_bytes);
+        db.insert(INTENT_KEY, intent.as_flattened())?;
+        *self = Self { batches, hash };
+        Ok(())
+    }
+
+    /// Reads the whole database and checks it against the last intent record.
+    ///
+    /// The scan runs on its own thread because sled may panic on a damaged page, and retries
+    /// forever on a lost one. A stalled thread is abandoned: the error ends the process.
+    pub(crate) fn recover(
+        path: &Path,
+        db: &sled::Db,
+        trees: &[sled::Tree; 3],
+    ) -> Result<Self, StoreError> {
+        let progress = Arc::new(AtomicBool::new(false));
+        let (running, finished) = mpsc::sync_channel::<()>(0);
+        let (db, trees, reported) = (db.clone(), trees.clone(), Arc::clone(&progress));
+        let scanner = thread::Builder::new()
+            .name("quorate-raft-scan".to_owned())
+            .spawn(move || {
+                let _running = running;
+                Self::scan(&db, &trees, &reported)
+            })
+            .map_err(|error| disk::failed("verify", path, &error))?;
+        let mut stalled = 0;
+        while finished.recv_timeout(Duration::from_secs(1)) == Err(mpsc::RecvTimeoutError::Timeout)
+        {
+            stalled += 1;
+            if progress.swap(false, Ordering::Relaxed) {
+                stalled = 0;
+            } else if stalled == STALL_SECONDS {
+                let cause = format!(
+                    "no progress for {stalled} s; if this repeats on a healthy disk, \
+                     the file is corrupt"
+                );
+                return Err(StoreError::disk("verify", path.display(), cause));
+            }
+        }
+        let corrupt = |detail: &str| StoreError::corrupt(path.display(), detail);
+        scanner
+            .join()
+            .map_err(|_| corrupt("sled panicked while it read the file"))?
+            .map_err(|error| not_opened(path, &error))?
+            .ok_or_else(|| corrupt("its contents do not match their digest"))
+    }
+
+    /// Returns `None` if the contents match neither side of the intent record.
+    fn scan(
+        db: &sled::Db,
+        trees: &[sled::Tree; 3],
+        progress: &AtomicBool,
+    ) -> sled::Result<Option<Self>> {
+        let mut hash = 0;
+        for tree in Tree::ALL {
+            for pair in &trees[tree.number()] {
+                let (key, value) = pair?;
+                hash ^= hash_pair(tree, &key, &value);
+                progress.store(true, Ordering::Relaxed);
+            }
+        }
+        let Some(intent) = db.get(INTENT_KEY)? else {
+            return Ok((hash == 0).then(Self::default));
+        };
+        let field = |at: usize| Some(u64::from_le_bytes(*intent.get(at..)?.first_chunk()?));
+        let matching = |at: usize| {
+            let batches = field(at)?;
+            (field(at + 8)? == hash).then_some(Self { batches, hash })
+        };
+        // A batch that changes nothing matches both sides and counts as applied.
+        Ok(matching(16).or_else(|| matching(0)))
+    }
+}
+
+fn hash_pair(tree: Tree, key: &[u8], value: &[u8]) -> u64 {
+    xxh3_64_with_seed(value, xxh3_64_with_seed(key, tree.number() as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_a_prefix_of_the_batches_but_not_a_gap() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = sled::open(directory.path()).unwrap();
+        let trees = Tree::ALL.map(|tree| db.open_tree(tree.name()).unwrap());
+        let meta = &trees[Tree::Meta.number()];
+        let recover = || SledDigest::recover(directory.path(), &db, &trees);
+        let put = |key: &str, value: &str| Write::Put {
+            tree: Tree::Meta,
+            key: key.into(),
+            value: value.into(),
+        };
+        let mut digest = SledDigest::default();
+        for (key, value) in [("vote", "1"), ("vote", "2"), ("committed", "9")] {
+            let before = digest;
+            let batch = [put(key, "overwritten"), put(key, value)];
+            digest.prepare(&db, &trees, &batch).unwrap();
+            assert_eq!(recover(), Ok(before));
+            meta.insert(key, value).unwrap();
+            assert_eq!(recover(), Ok(digest));
+        }
+
+        digest.prepare(&db, &trees, &[put("vote", "2")]).unwrap();
+        assert_eq!(recover(), Ok(digest), "a no-op counts as applied");
+
+        meta.insert("vote", "1").unwrap();
+        assert!(matches!(recover(), Err(StoreError::Corrupt { .. })));
+    }
+}
