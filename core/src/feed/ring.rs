@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn who_missed_an_entry_that_changed_too_much_begins_anew() {
+    fn large_entry_does_not_reset_the_ring() {
         let mut ring = ring(20, ALL);
         ring.push(RingStep {
             mark: mark(21),
-            changes: vec![0; MOST_BYTES],
+            changes: vec![0; 32 << 20],
             notices: Vec::new(),
         });
-        assert_eq!(after(&ring, 20, ALL), Err(StartOver::TooFarBehind));
+        assert_eq!(after(&ring, 10, ALL).unwrap().unwrap().end, mark(21));
         assert_eq!(after(&ring, 21, ALL), Ok(None));
         assert_eq!(ring.end(), mark(21));
     }

@@ -3,6 +3,7 @@
 mod absentees;
 mod groups;
 mod harness;
+mod isolation;
 mod membership;
 mod security;
 mod sessions;
