@@ -38,6 +38,19 @@ const FULL_COMMANDS: usize = 2 * MAX_COMMANDS;
 const FULL_BYTES: usize = 2 * MAX_BYTES;
 const OVERFULL_BYTES: usize = 256 * 1024 * 1024;
 
+/// Charged against `MAX_BYTES` for each persistent subscription that a command adds or deletes,
+/// which limits a proposal to a few thousand of them.
+const SUBSCRIPTION_COST: usize = 1024;
+/// Charged for a session claim. The cores defer claims beyond their budget, so larger batches
+/// would mostly be rejected and sent again.
+const SESSION_CLAIM_COST: usize = 8 * 1024;
+
+/// The cost of deleting a persistent session with `filters` filters totalling `bytes`. Each
+/// filter has a log route and a reader route.
+pub(crate) const fn release_cost(filters: usize, bytes: usize) -> usize {
+    filters * SUBSCRIPTION_COST + 2 * bytes
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
     gathered: Mutex<Gathered>,
@@ -65,6 +78,8 @@ struct Gathered {
 struct Wish {
     command: Command,
     bytes: usize,
+    /// `bytes` plus the estimated work of applying the command.
+    cost: usize,
     waiter: Waiter,
 }
 
@@ -191,6 +206,22 @@ pub(crate) struct Answer {
 
 impl Proposals {
     pub(crate) fn add(&self, command: Command, reactor: ReactorNumber, purpose: Purpose) {
+        let cost = match command {
+            Command::Subscribe { .. } | Command::Unsubscribe { .. } => SUBSCRIPTION_COST,
+            Command::ClaimSession { .. } => SESSION_CLAIM_COST,
+            _ => 0,
+        };
+        self.add_with_cost(command, cost, reactor, purpose);
+    }
+
+    /// Queues a command that takes `cost` bytes of a proposal's budget in addition to its size.
+    pub(crate) fn add_with_cost(
+        &self,
+        command: Command,
+        cost: usize,
+        reactor: ReactorNumber,
+        purpose: Purpose,
+    ) {
         let bytes = command_bytes(&command);
         let topic = match &command {
             Command::Retain { topic, .. } | Command::ClearRetained { topic } => {
@@ -213,6 +244,7 @@ impl Proposals {
         gathered.all.push_back(Wish {
             command,
             bytes,
+            cost: bytes + cost,
             waiter,
         });
         if gathered.is_full() {
@@ -300,17 +332,17 @@ impl Gathered {
 
     fn take(&mut self) -> (Vec<Command>, Vec<Waiter>) {
         let (mut commands, mut waiters) = (Vec::new(), Vec::new());
-        let mut taken_bytes = 0;
+        let mut cost = 0;
         while let Some(next) = self.all.front()
             && commands.len() < MAX_COMMANDS
-            && (commands.is_empty() || taken_bytes + next.bytes <= MAX_BYTES)
+            && (commands.is_empty() || cost + next.cost <= MAX_BYTES)
             && let Some(wish) = self.all.pop_front()
         {
-            taken_bytes += wish.bytes;
+            cost += wish.cost;
+            self.bytes -= wish.bytes;
             commands.push(wish.command);
             waiters.push(wish.waiter);
         }
-        self.bytes -= taken_bytes;
         if self.all.is_empty() {
             // What a storm needed is not kept.
             self.all = VecDeque::new();
@@ -421,5 +453,28 @@ mod tests {
             let bytes: usize = commands.iter().map(command_bytes).sum();
             assert!(bytes <= MAX_BYTES, "{bytes} bytes");
         }
+    }
+
+    #[test]
+    fn mass_expiry_is_spread_over_proposals() {
+        let proposals = Proposals::default();
+        for number in 0..5_000 {
+            let release = Command::Release {
+                client: ClientId::new(format!("c{number}").as_str()).unwrap(),
+                epoch: quorate_model::ids::Epoch::new(Revision::new(1)),
+            };
+            let cost = release_cost(50, 5_000);
+            proposals.add_with_cost(release, cost, ReactorNumber::new(0), Purpose::Nothing);
+        }
+        assert!(!proposals.is_full());
+        let mut released = 0;
+        while !proposals.is_empty() {
+            for commands in take(&proposals).0 {
+                assert!(commands.len() * 50 <= 4_096);
+                released += commands.len();
+                proposals.answered(&[]);
+            }
+        }
+        assert_eq!(released, 5_000);
     }
 }

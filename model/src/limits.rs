@@ -18,7 +18,8 @@ pub const MAX_ROUTE_BYTES: usize = 4 * 1024 * 1024 * 1024;
 
 /// All wills together.
 pub const MAX_WILL_BYTES: usize = 1024 * 1024 * 1024;
-/// The wills that one request may be answered with, and that one offer hands to a node.
+/// Wills and subscriptions that the claims of one request may return, move or delete. Also
+/// limits the wills in one offer.
 pub const MAX_HANDED_BYTES: usize = 1024 * 1024;
 
 /// All sessions that the cluster keeps, with their subscriptions.

@@ -11,6 +11,7 @@ use quorate_mqtt::session::{Farewell, Input};
 use super::{Phase, Reactor};
 use crate::connection::{Connection, ConnectionKey};
 use crate::deadlines::Subject;
+use crate::proposals::release_cost;
 use crate::session_table::SessionKey;
 
 /// How long a client may take to read its last words.
@@ -189,7 +190,12 @@ impl Reactor {
 
     /// Removes a session that is over, with all that it wanted.
     pub(super) fn forget(&mut self, session: SessionKey, will: Option<Arc<Message>>) {
-        let filters = self.sessions[session].filters.take();
+        let entry = &mut self.sessions[session];
+        let cost = match entry.kept {
+            Some(_) => release_cost(entry.filters.len(), entry.filters.bytes()),
+            None => 0,
+        };
+        let filters = entry.filters.take();
         for filter in filters {
             self.leave_router(session, filter);
         }
@@ -197,7 +203,7 @@ impl Reactor {
         let mut entry = self.sessions.remove(session);
         let sessions = &self.shared.metrics.sessions;
         sessions.fetch_sub(1, Ordering::Relaxed);
-        self.leave_cluster(&entry, will);
+        self.leave_cluster(&entry, will, cost);
         let postponed = entry.kept.as_mut().map(|kept| &mut kept.postponed);
         for (_, purpose) in postponed.map(std::mem::take).unwrap_or_default() {
             self.on_no_reply(purpose);

@@ -33,8 +33,8 @@ pub(super) struct Belated {
     session: SessionNumber,
     client: ClientId,
     will: Option<Arc<Message>>,
-    /// Whether the claim is to be given up, too.
-    is_over: bool,
+    /// Set if the claim is to be released too: the proposal cost of doing so.
+    release_cost: Option<usize>,
 }
 
 impl Reactor {
@@ -46,7 +46,7 @@ impl Reactor {
                 session: entry.session.number(),
                 client: entry.session.client_id().clone(),
                 will: Some(message),
-                is_over: false,
+                release_cost: None,
             };
             let epoch = entry.settled_epoch();
             self.settle_will(left, epoch);
@@ -73,7 +73,12 @@ impl Reactor {
     }
 
     /// Gives up what the cluster has of a session that is over.
-    pub(super) fn leave_cluster(&mut self, entry: &SessionEntry, will: Option<Arc<Message>>) {
+    pub(super) fn leave_cluster(
+        &mut self,
+        entry: &SessionEntry,
+        will: Option<Arc<Message>>,
+        release_cost: usize,
+    ) {
         let will = will.filter(|_| entry.has_kept_will);
         if self.is_draining && will.is_some() {
             // Nobody would be here any more to publish it. When the cluster knows that this
@@ -84,7 +89,7 @@ impl Reactor {
             session: entry.session.number(),
             client: entry.session.client_id().clone(),
             will,
-            is_over: true,
+            release_cost: Some(release_cost),
         };
         self.settle_will(left, entry.settled_epoch());
     }
@@ -103,8 +108,11 @@ impl Reactor {
                 message,
             });
         }
-        if left.is_over {
-            self.ask(Command::Release { client, epoch }, Purpose::Nothing);
+        if let Some(cost) = left.release_cost {
+            let release = Command::Release { client, epoch };
+            self.has_asked.set(true);
+            let proposals = &self.shared.proposals;
+            proposals.add_with_cost(release, cost, self.number, Purpose::Nothing);
         }
     }
 

@@ -33,7 +33,7 @@ impl Execution<'_> {
         if kept.is_some_and(|kept| kept.user.is_some() && !kept.is_over(self.time)) {
             return Err(Rejection::OtherUser);
         }
-        self.check_claim(client, expected, will, 0)?;
+        self.check_claim(client, expected, will, true)?;
         self.end_session(client);
         Ok(self.take_anew(client, will))
     }
@@ -47,13 +47,14 @@ impl Execution<'_> {
         }
     }
 
-    /// `handed` is what the claimer is told besides the will of the last connection.
+    /// Checks the epoch and charges the claim to the request's budget. `touches_subscriptions`
+    /// is set if the claim returns, moves or deletes the session's subscriptions.
     pub(super) fn check_claim(
         &mut self,
         client: &ClientId,
         expected: Option<Epoch>,
         will: Option<&Will>,
-        handed: usize,
+        touches_subscriptions: bool,
     ) -> Result<(), Rejection> {
         let present = self.core.owner(client);
         let expected = match self.planted.is(Mutant::ClaimWithoutCompare) {
@@ -62,8 +63,11 @@ impl Execution<'_> {
         };
         rules::check_claim(present, expected, self.revision).map_err(claim_lost)?;
         let inherited = self.core.will(client).map_or(0, |kept| kept.will.bytes());
-        let handed = handed + inherited;
-        if self.handed_bytes > 0 && self.handed_bytes + handed > MAX_HANDED_BYTES {
+        let handed = match touches_subscriptions {
+            true => inherited + self.core.subscription_bytes(client),
+            false => inherited,
+        };
+        if handed > 0 && self.handed_bytes > 0 && self.handed_bytes + handed > MAX_HANDED_BYTES {
             // It goes with the next request.
             let current = present.map(|owner| owner.epoch);
             return Err(Rejection::ClaimLost { current });

@@ -23,7 +23,7 @@ pub(super) struct Execution<'a> {
     pub(super) origin: Origin,
     pub(super) revision: Revision,
     pub(super) time: Timestamp,
-    /// How much there is of wills and subscriptions that the replies hand to the origin.
+    /// Bytes of wills and subscriptions that this request's claims returned, moved or deleted.
     pub(super) handed_bytes: usize,
     /// Of the whole entry.
     pub(super) sessions_begun: &'a mut u64,

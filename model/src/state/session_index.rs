@@ -42,9 +42,7 @@ pub(super) fn routes_of(rows: &CoreRows) -> Routes {
         }
         if is_logged(filter, kept.terms) {
             hold(NodeId::LOG, filter);
-            let session = rows.sessions.get(client);
-            let is_read = session.is_some_and(|session| session.ends.is_none());
-            if let Some(owner) = rows.owners.get(client).filter(|_| is_read) {
+            if let Some(owner) = rows.owners.get(client) {
                 hold(owner.node.reader(), filter);
             }
         }

@@ -25,6 +25,8 @@ use crate::topic_filter::TopicFilter;
 const ENDED_LATE_MS: u64 = 10_000;
 /// How many sessions and subscriptions one entry ends, but for the last session.
 const MOST_ENDED: usize = 10_000;
+/// The same limit in bytes of client IDs and subscriptions.
+const MAX_ENDED_BYTES: usize = 4 * 1024 * 1024;
 
 impl Execution<'_> {
     pub(super) fn claim_session(&mut self, client: &ClientId, wish: &SessionWish) -> Decision {
@@ -41,14 +43,13 @@ impl Execution<'_> {
         // One without an expiry ends with its connection.
         let kept = kept.filter(|kept| !wish.is_clean && (is_known || kept.expiry_s > 0));
         let before = kept.as_ref().map(|kept| kept.epoch);
+        let resumes_in_place =
+            kept.is_some() && is_known && self.core.reader(client) == Some(self.origin.node);
+        self.check_claim(client, wish.expected, wish.will.as_ref(), !resumes_in_place)?;
         let subscriptions = match kept.is_some() && !is_known {
             true => self.core.subscriptions_of(client).collect(),
             false => Vec::new(),
         };
-        let handed = subscriptions
-            .iter()
-            .map(|it| KeptSubscription::weight(client, &it.filter));
-        self.check_claim(client, wish.expected, wish.will.as_ref(), handed.sum())?;
         if let Some(kept) = &kept
             && !wish.is_urgent
             && self.has_to_wait(client, kept)
@@ -73,7 +74,8 @@ impl Execution<'_> {
         }
         let reader = self.core.reader(client);
         let (epoch, will) = self.take_client(client, wish.will.as_ref());
-        let is_lost = reader.is_some_and(|reader| reader != self.origin.node);
+        let was_connected = kept.as_ref().is_some_and(|kept| kept.ends.is_none());
+        let is_lost = was_connected && reader.is_some_and(|reader| reader != self.origin.node);
         let mut session = kept.unwrap_or_else(|| {
             *self.sessions_begun += 1;
             KeptSession {
@@ -267,9 +269,6 @@ impl Execution<'_> {
         expiry_s: Option<u32>,
     ) -> Decision {
         self.check_served(client, epoch)?;
-        if let Some(reader) = self.core.reader(client) {
-            self.end_reading_for(client, reader);
-        }
         let (time, mut awaited) = (self.time, None);
         self.core.change_session(client, |session| {
             session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
@@ -281,6 +280,9 @@ impl Execution<'_> {
             self.notices.push((*by, Notice::Left { client }));
         }
         if expiry_s.is_none() {
+            if let Some(reader) = self.core.reader(client) {
+                self.end_reading_for(client, reader);
+            }
             self.core.free(client, time);
         }
         Ok(Reply::Done)
@@ -303,14 +305,16 @@ impl Execution<'_> {
 
     pub(super) fn end_sessions(&mut self) -> Decision {
         let late = self.time.minus_millis(ENDED_LATE_MS);
-        let mut ended = 0;
+        let (mut ended, mut bytes) = (0, 0);
         while ended < MOST_ENDED
+            && bytes < MAX_ENDED_BYTES
             && let Some(client) = self.core.sessions.over_by(late).cloned()
         {
             if self.goes_on(&client) {
                 ended += 1;
                 continue;
             }
+            bytes += client.as_str().len() + self.core.subscription_bytes(&client);
             ended += 1 + self.end_session(&client);
             if let Some(owner) = self.core.owner(&client).copied() {
                 let (client, epoch) = (client.clone(), owner.epoch);
@@ -352,11 +356,20 @@ impl Execution<'_> {
 }
 
 impl CoreTables {
-    /// The node that reads the log for the client, which is connected there.
+    /// The node that holds the session's reader routes: its owner, even while the client is
+    /// offline, so that disconnecting and reconnecting change no routes.
     fn reader(&self, client: &ClientId) -> Option<NodeId> {
-        let kept = self.rows.sessions.get(client);
-        kept.filter(|kept| kept.ends.is_none())?;
+        self.rows.sessions.get(client)?;
         self.owner(client).map(|owner| owner.node)
+    }
+
+    pub(super) fn subscription_bytes(&self, client: &ClientId) -> usize {
+        if !self.rows.sessions.contains(client) {
+            return 0;
+        }
+        self.subscriptions_of(client)
+            .map(|it| KeptSubscription::weight(client, &it.filter))
+            .sum()
     }
 
     pub(super) fn subscription(

@@ -196,8 +196,8 @@ fn a_session_is_left_in_order_before_another_node_has_it() {
         client: client("a"),
     };
     assert_eq!(cluster.apply(vec![leave]).notices, [(NodeId::new(2), left)]);
-    // Nobody reads for who is not there.
-    assert_eq!(targets(cluster.state.view(), "t"), ["Log"]);
+    // The route stays until another node claims the session.
+    assert_eq!(targets(cluster.state.view(), "t"), ["Log", &reader(1)]);
     cluster.restored();
     let second = entered(cluster.one(2, 1, enter("a", patient())));
     assert_eq!(second.progress.positions, [position(0, 5, &[])]);
