@@ -13,6 +13,7 @@ mod retained_totals;
 mod rfc3339;
 mod route_index;
 mod route_list;
+mod route_table;
 #[cfg(test)]
 mod samples;
 mod schema;

@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 
 use crate::ids::NodeId;
 use crate::route_index::Target;
-use crate::schema::Routes;
-use crate::table::Table;
+use crate::route_table::RouteTable;
 use crate::topic_filter::TopicFilter;
 use crate::topic_name::TopicName;
 
-pub struct RouteList(Table<Routes>);
+pub struct RouteList(RouteTable);
 
 impl RouteList {
-    pub(crate) const fn new(routes: Table<Routes>) -> Self {
+    pub(crate) const fn new(routes: RouteTable) -> Self {
         Self(routes)
     }
 

@@ -94,16 +94,8 @@ impl<S: Schema> Table<S> {
         budget: usize,
     ) -> Vec<(S::Key, S::Value)> {
         let from = last.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut weight = 0;
-        self.rows
-            .range::<_, S::Key>((from, Bound::Unbounded))
-            .take_while(|(key, value)| {
-                let fits = weight < budget;
-                weight += S::weight(key, value);
-                fits
-            })
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect()
+        let rows = self.rows.range::<_, S::Key>((from, Bound::Unbounded));
+        take_rows::<S>(rows, budget)
     }
 
     /// The digest agrees with the rows.
@@ -113,6 +105,25 @@ impl<S: Schema> Table<S> {
         });
         assert_eq!(self.digest, expected, "digest of table {}", S::TAG);
     }
+}
+
+/// Clones leading rows until their weight reaches `budget`.
+pub(crate) fn take_rows<'a, S: Schema>(
+    rows: impl Iterator<Item = (&'a S::Key, &'a S::Value)>,
+    budget: usize,
+) -> Vec<(S::Key, S::Value)>
+where
+    S::Key: 'a,
+    S::Value: 'a,
+{
+    let mut weight = 0;
+    rows.take_while(|(key, value)| {
+        let fits = weight < budget;
+        weight += S::weight(key, value);
+        fits
+    })
+    .map(|(key, value)| (key.clone(), value.clone()))
+    .collect()
 }
 
 fn row_digest<S: Schema>(key: &S::Key, value: &S::Value) -> Digest {

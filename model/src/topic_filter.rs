@@ -54,6 +54,11 @@ impl TopicFilter {
         Self(Arc::from("\u{1}"))
     }
 
+    /// A range bound directly before all shared filters. Not a valid filter itself.
+    pub(crate) fn least_shared() -> Self {
+        Self(Arc::from("$share/"))
+    }
+
     /// The group of a shared subscription, `None` for a plain one.
     pub fn share_group(&self) -> Option<&str> {
         split_share(&self.0).map(|(group, _)| group)

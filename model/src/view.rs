@@ -20,20 +20,21 @@ use crate::retained_scan::{self, RetainedLook};
 use crate::retained_totals::RetainedTotals;
 use crate::route_index::{RouteIndex, Target};
 use crate::route_list::RouteList;
-use crate::schema::{Bans, Members, RetainedMessages, RouteKey, Routes, Settings};
+use crate::route_table::{RouteTable, route_weight};
+use crate::schema::{Bans, Members, RetainedMessages, RouteKey, Settings};
 use crate::table::Table;
 use crate::topic_filter::TopicFilter;
 use crate::topic_name::TopicName;
 
 const CLUSTER_TAG: u8 = 0;
-/// What a route takes on a core besides its text, which is in the table and in the index.
-const ROUTE_BYTES: usize = 192;
+/// Dropped routes that are removed from the index each time the view advances.
+const SWEPT_ROUTES: usize = 512;
 
 #[derive(Debug)]
 pub struct ClusterView {
     pub(crate) tables: ViewTables,
-    /// Made for the first who asks: a node without clients never does, and it takes more
-    /// memory than the routes themselves.
+    /// Built on the first lookup or persistent subscription. It takes more memory than the
+    /// routes themselves, and a node without clients may never need it.
     route_index: OnceLock<RouteIndex>,
     /// Of the last entry that is in it.
     revision: Revision,
@@ -43,7 +44,6 @@ pub struct ClusterView {
     is_without_log: bool,
     hash_seed: u64,
     retained_totals: RetainedTotals,
-    route_bytes: usize,
     /// Members that are no cores.
     replicants: usize,
     /// Counts the changes of members.
@@ -55,7 +55,7 @@ pub struct ClusterView {
 pub(crate) struct ViewTables {
     pub(crate) cluster: Option<Cluster>,
     pub(crate) members: Table<Members>,
-    pub(crate) routes: Table<Routes>,
+    pub(crate) routes: RouteTable,
     pub(crate) retained: Table<RetainedMessages>,
     pub(crate) bans: Table<Bans>,
     pub(crate) settings: Table<Settings>,
@@ -70,7 +70,7 @@ impl ClusterView {
 
     pub(crate) fn from_tables(tables: ViewTables, hash_seed: u64) -> Self {
         let retained_totals = RetainedTotals::of(tables.retained.iter());
-        let (replicants, route_bytes) = (tables.replicants(), tables.route_bytes());
+        let replicants = tables.replicants();
         Self {
             tables,
             route_index: OnceLock::new(),
@@ -79,7 +79,6 @@ impl ClusterView {
             is_without_log: false,
             hash_seed,
             retained_totals,
-            route_bytes,
             replicants,
             member_changes: 0,
         }
@@ -112,8 +111,11 @@ impl ClusterView {
     }
 
     /// They are in it up to there.
-    pub const fn advance(&mut self, revision: Revision) {
+    pub fn advance(&mut self, revision: Revision) {
         self.revision = revision;
+        if let Some(index) = self.route_index.get_mut() {
+            index.sweep(SWEPT_ROUTES);
+        }
     }
 
     /// Whether there is anything that the message log is to keep.
@@ -155,20 +157,20 @@ impl ClusterView {
                 {
                     index.insert(&filter, node);
                 }
-                let weight = route_weight(&filter);
-                let key = RouteKey { node, filter };
-                if tables.routes.insert(key, origin.incarnation).is_none() {
-                    self.route_bytes += weight;
+                tables
+                    .routes
+                    .insert(RouteKey { node, filter }, origin.incarnation);
+                if is_target && !node.is_member() {
+                    // Message log traffic will need the index. Building it later in one go
+                    // would hold the lock for as long as there are routes to insert.
+                    self.route_index();
                 }
             }
             Change::RouteRemoved { node, filter } => {
                 if let Some(index) = self.route_index.get_mut() {
                     index.remove(&filter, node);
                 }
-                let weight = route_weight(&filter);
-                if tables.routes.remove(&RouteKey { node, filter }).is_some() {
-                    self.route_bytes -= weight;
-                }
+                tables.routes.remove(&RouteKey { node, filter });
             }
             Change::RoutesDropped { node } => self.drop_routes(node),
             Change::RetainedSet { topic, retained } => {
@@ -200,17 +202,10 @@ impl ClusterView {
     }
 
     fn drop_routes(&mut self, node: NodeId) {
-        let dropped: Vec<RouteKey> = self
-            .tables
-            .routes_of(node)
-            .map(|(key, _)| key.clone())
-            .collect();
-        for key in dropped {
-            if let Some(index) = self.route_index.get_mut() {
-                index.remove(&key.filter, node);
-            }
-            self.tables.routes.remove(&key);
-            self.route_bytes -= route_weight(&key.filter);
+        if let Some(routes) = self.tables.routes.remove_holder(node)
+            && let Some(index) = self.route_index.get_mut()
+        {
+            index.drop_holder(node, routes);
         }
     }
 
@@ -250,7 +245,7 @@ impl ClusterView {
 
     /// Whether one more route keeps to the cluster's bound.
     pub(crate) fn has_room_for(&self, filter: &TopicFilter) -> bool {
-        self.route_bytes + route_weight(filter) <= MAX_ROUTE_BYTES
+        self.tables.routes.bytes() + route_weight(filter) <= MAX_ROUTE_BYTES
     }
 
     pub fn has_route(&self, node: NodeId, filter: &TopicFilter) -> bool {
@@ -386,7 +381,6 @@ impl ClusterView {
         let tables = &self.tables;
         tables.validate();
         assert_eq!(self.replicants, tables.replicants());
-        assert_eq!(self.route_bytes, tables.route_bytes());
         let totals = RetainedTotals::of(tables.retained.iter());
         assert_eq!(self.retained_totals, totals);
         if let Some(index) = self.route_index.get() {
@@ -412,28 +406,17 @@ impl ClusterView {
     }
 }
 
-fn route_weight(filter: &TopicFilter) -> usize {
-    ROUTE_BYTES + 2 * filter.as_str().len()
-}
-
 impl ViewTables {
     pub(crate) fn routes_of(
         &self,
         node: NodeId,
     ) -> impl Iterator<Item = (&RouteKey, &Incarnation)> {
-        self.routes
-            .range(first_route(node)..)
-            .take_while(move |(key, _)| key.node == node)
+        self.routes.held_by(node)
     }
 
     fn replicants(&self) -> usize {
         let members = self.members.iter();
         members.filter(|(_, it)| !it.roles.is_core()).count()
-    }
-
-    fn route_bytes(&self) -> usize {
-        let routes = self.routes.iter();
-        routes.map(|(key, _)| route_weight(&key.filter)).sum()
     }
 
     pub(crate) fn digest(&self) -> Digest {
@@ -454,14 +437,6 @@ impl ViewTables {
         self.retained.validate();
         self.bans.validate();
         self.settings.validate();
-    }
-}
-
-/// The least key that a route of the node can have.
-fn first_route(node: NodeId) -> RouteKey {
-    RouteKey {
-        node,
-        filter: TopicFilter::least(),
     }
 }
 

@@ -161,6 +161,11 @@ impl<V> FilterIndex<V> {
         self.wildcards.for_each_match(topic, found);
     }
 
+    /// Makes all cached matches stale.
+    pub(crate) const fn invalidate_caches(&mut self) {
+        self.wildcard_generation += 1;
+    }
+
     /// Asserts every invariant; takes time in proportion to the size.
     pub fn validate(&self) {
         self.exact.validate();

@@ -4,7 +4,7 @@ use crate::ban::BanSubject;
 use crate::client_id::ClientId;
 use crate::frame;
 use crate::ids::{Digest, NodeId, Revision, TokenId};
-use crate::schema::RouteKey;
+use crate::schema::{RouteKey, Routes};
 use crate::state::Progress;
 use crate::state::chunk::{CHUNK, Chunk};
 use crate::state::core_tables::CoreRows;
@@ -119,9 +119,8 @@ impl StateImage {
                 S::Members,
                 S::Routes(None),
             ),
-            S::Routes(last) => cut(
-                &view.routes,
-                last,
+            S::Routes(last) => cut_rows::<Routes>(
+                view.routes.rows_after(last.as_ref(), CHUNK_BYTES),
                 Chunk::Routes,
                 S::Routes,
                 S::Retained(None),
@@ -243,6 +242,15 @@ fn cut<S: Schema>(
     following: Stage,
 ) -> (Option<Chunk>, Option<Stage>) {
     let rows = table.rows_after(last.as_ref(), CHUNK_BYTES);
+    cut_rows::<S>(rows, chunk, again, following)
+}
+
+fn cut_rows<S: Schema>(
+    rows: Rows<S>,
+    chunk: fn(Rows<S>) -> Chunk,
+    again: fn(Option<S::Key>) -> Stage,
+    following: Stage,
+) -> (Option<Chunk>, Option<Stage>) {
     match rows.last() {
         None => (None, Some(following)),
         Some((key, _)) => {

@@ -116,7 +116,11 @@ impl Restoring {
                 };
             }
             Chunk::Members(rows) => fill(&mut self.view.members, rows),
-            Chunk::Routes(rows) => fill(&mut self.view.routes, rows),
+            Chunk::Routes(rows) => {
+                for (key, incarnation) in rows {
+                    self.view.routes.insert(key, incarnation);
+                }
+            }
             Chunk::Retained(rows) => fill(&mut self.view.retained, rows),
             Chunk::Bans(rows) => fill(&mut self.view.bans, rows),
             Chunk::Settings(rows) => fill(&mut self.view.settings, rows),
