@@ -47,6 +47,8 @@ pub struct Follow {
     pub after: Revision,
     /// The chain up to there: it tells another history from this one.
     pub chain: Digest,
+    /// Bytes of the next entry's changes already received as [`Steps::partial`].
+    pub offset: u64,
     /// Up to where this node has acted on what it was told.
     pub heeded: Revision,
     /// The highest watermark that it was told.
@@ -78,7 +80,11 @@ pub struct Steps {
     /// Of the view that comes of it; none if there is no step.
     pub digest: Option<Digest>,
     /// As [`encode_changes`] made them; entries that changed nothing have none.
+    /// The first one starts at [`Follow::offset`].
     pub changes: Vec<Vec<u8>>,
+    /// The next page of an entry too large for one response; if not empty, there are no steps.
+    /// The last page arrives in `changes`.
+    pub partial: Vec<u8>,
     pub notices: Vec<Notice>,
     /// How far the core is. All that was decided before the lease was granted is in it.
     pub end: Revision,

@@ -6,11 +6,11 @@ use std::time::Duration;
 use quorate_model::feed::{FeedAnswer, FeedRequest, Follow, StartOver, Steps};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::state::RestoringView;
-use quorate_transport::{Service, Transport};
+use quorate_transport::{Backoff, Service, Transport};
 use tokio::time::Instant;
 
 use crate::compass::Compass;
-use crate::following::{Following, Misfit};
+use crate::following::{Following, Misfit, PartialEntry};
 use crate::inner::{Inner, locked};
 
 /// A core holds a question back for 300 ms at most; one that says nothing for longer than
@@ -19,7 +19,9 @@ const SILENT: Duration = Duration::from_millis(750);
 /// For a piece of a snapshot. Where a core was lost, many may come to the next one at once: if that
 /// says nothing in time either, the others are given longer, up to this.
 const PATIENT: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(50);
+const FIRST_RETRY: Duration = Duration::from_millis(50);
+/// Short enough to try several cores within one lease.
+const MAX_RETRY: Duration = Duration::from_millis(500);
 /// A core whose leader does not hear of this node for so long may be cut off. There is time
 /// to find another one before the lease ends.
 const UNHEARD: Duration = Duration::from_millis(2_500);
@@ -58,16 +60,25 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
     let mut compass = Compass::new(node);
     // How many have been lost since one answered.
     let mut lost = 0;
+    let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY);
     let (mut said_start, mut said_misfit) = (Said::default(), Said::default());
     loop {
         let cores = inner.cores();
         let Some(core) = compass.choose(&cores, Instant::now()) else {
-            tokio::time::sleep(PAUSE).await;
+            backoff.wait().await;
             continue;
         };
         let followed = Some((core, transport.clone()));
         inner.followed.send_replace(followed);
-        let parting = follow(inner, transport, core, &mut compass, &mut lost).await;
+        let parting = follow(
+            inner,
+            transport,
+            core,
+            &mut compass,
+            &mut lost,
+            &mut backoff,
+        )
+        .await;
         match parting {
             None => {}
             Some(Parting::StartOver(why)) => {
@@ -81,6 +92,7 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
                     tracing::warn!(%core, %why, "this replicant begins with a snapshot");
                 }
                 inner.give_up_view(is_misfit);
+                backoff.wait().await;
             }
             Some(Parting::Lost(detail)) => {
                 match lost {
@@ -89,7 +101,7 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
                 }
                 lost += 1;
                 compass.fail(core, Instant::now());
-                tokio::time::sleep(PAUSE).await;
+                backoff.wait().await;
             }
             Some(Parting::Misfit(misfit)) => {
                 if said_misfit.is_due(Instant::now()) {
@@ -100,7 +112,7 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
                 }
                 // It may be the core that is wrong.
                 compass.fail(core, Instant::now());
-                tokio::time::sleep(PAUSE).await;
+                backoff.wait().await;
             }
         }
     }
@@ -113,6 +125,7 @@ async fn follow(
     core: NodeId,
     compass: &mut Compass,
     lost: &mut u32,
+    backoff: &mut Backoff,
 ) -> Option<Parting> {
     if inner.lacks_view()
         && let Err(parting) = begin(inner, transport, core).await
@@ -121,10 +134,11 @@ async fn follow(
     }
     let mut patience = patience(*lost);
     let mut heard = (locked(&inner.lease).heard(), Instant::now());
+    let mut partial = PartialEntry::default();
     loop {
-        let question = inner.question()?;
+        let question = inner.question(partial.offset())?;
         let answer = ask(transport, core, &FeedRequest::Follow(question), patience).await;
-        let steps = match answer {
+        let mut steps = match answer {
             Ok(FeedAnswer::Steps(steps)) => steps,
             Ok(FeedAnswer::StartOver(why)) => return Some(Parting::StartOver(why)),
             Ok(other) => return Some(Parting::Lost(format!("it answered {other:?}"))),
@@ -132,6 +146,8 @@ async fn follow(
         };
         patience = SILENT;
         *lost = 0;
+        partial.reassemble(&mut steps);
+        let is_caught_up = steps.revision >= steps.end;
         if let Err(misfit) = take(inner, steps).await {
             inner.misfits.fetch_add(1, Relaxed);
             inner.give_up_view(false);
@@ -145,8 +161,13 @@ async fn follow(
                 "no leader hears of this node there",
             )));
         }
-        let is_best = compass.choose(&inner.cores(), Instant::now()) == Some(core);
-        if !is_best || inner.lacks_view() {
+        if is_caught_up {
+            backoff.reset();
+        }
+        // Only this core has pinned the backlog, so rebalancing waits until it is drained.
+        let rebalances =
+            is_caught_up && compass.choose(&inner.cores(), Instant::now()) != Some(core);
+        if rebalances || inner.lacks_view() {
             return None;
         }
     }
@@ -217,7 +238,7 @@ async fn ask(
 
 impl Inner {
     /// The next question, by which the leader hears of this node; none without a view.
-    fn question(&self) -> Option<Follow> {
+    fn question(&self, offset: u64) -> Option<Follow> {
         let (after, chain) = {
             let following = self.following();
             let following = following.as_ref()?;
@@ -226,6 +247,7 @@ impl Inner {
         Some(Follow {
             after,
             chain,
+            offset,
             heeded: self.heeded(),
             watermark: *self.watermark.borrow(),
             moment: locked(&self.lease).ask(Instant::now()),

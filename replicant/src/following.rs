@@ -39,6 +39,27 @@ pub(crate) struct Grown {
     pub(crate) banned: Vec<BanSubject>,
 }
 
+/// Reassembles an entry that arrives in pages, so that the view only sees whole entries.
+#[derive(Debug, Default)]
+pub(crate) struct PartialEntry(Vec<u8>);
+
+impl PartialEntry {
+    pub(crate) fn offset(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    /// Buffers the page in `steps`, or completes its first entry with the buffered pages.
+    pub(crate) fn reassemble(&mut self, steps: &mut Steps) {
+        if !self.0.is_empty()
+            && let Some(last_page) = steps.changes.first_mut()
+        {
+            self.0.append(last_page);
+            *last_page = std::mem::take(&mut self.0);
+        }
+        self.0.append(&mut steps.partial);
+    }
+}
+
 impl Following {
     pub(crate) fn restored(restored: RestoredView, own: NodeId) -> Self {
         let mut view = restored.view;
@@ -122,6 +143,7 @@ mod tests {
             chain: Digest::new(u128::from(revision)),
             digest,
             changes,
+            partial: Vec::new(),
             notices: Vec::new(),
             end: Revision::new(revision),
             watermark: Revision::new(0),
@@ -151,5 +173,27 @@ mod tests {
         *damaged.last_mut().unwrap() ^= 1;
         let refused = following().grow(&steps(6, vec![damaged], Some(digest)));
         assert!(matches!(refused, Err(Misfit::Unreadable(_))));
+    }
+
+    #[test]
+    fn paged_entry_is_applied_when_complete() {
+        let encoded = feed::encode_changes(&vec![Change::SettingSet {
+            key: String::from("key"),
+            value: String::from("value"),
+        }]);
+        let (mut following, mut partial) = (following(), PartialEntry::default());
+        // An empty response in between must not discard the buffer.
+        for page in [0..10, 10..10, 10..20] {
+            let mut response = steps(5, Vec::new(), Some(following.view().digest()));
+            response.partial = encoded[page].to_vec();
+            partial.reassemble(&mut response);
+            following.grow(&response).unwrap();
+        }
+        assert_eq!(partial.offset(), 20);
+        let mut response = steps(6, vec![encoded[20..].to_vec()], None);
+        partial.reassemble(&mut response);
+        following.grow(&response).unwrap();
+        assert_eq!(following.view().setting("key"), Some("value"));
+        assert_eq!(partial.offset(), 0);
     }
 }

@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_model::feed::{self, StartOver};
-use quorate_model::ids::{Digest, NodeId, Revision};
+use quorate_model::feed::{self, Follow, StartOver};
+use quorate_model::ids::{NodeId, Revision};
 use quorate_model::reply::Applied;
-use quorate_model::state::ClusterState;
+use quorate_model::state::{ClusterState, StateImage};
 use tokio::sync::watch;
 
 use super::ring::{Mark, Ring, RingStep, Stretch};
@@ -13,8 +13,8 @@ use crate::observer::ApplyObserver;
 
 /// What the core keeps of the last entries.
 const RING_BYTES: usize = 64 << 20;
-/// What a follower gets in one answer, unless a single entry is more.
-const ANSWER_BYTES: usize = 256 << 10;
+/// Changes per response. Larger entries are paged.
+const ANSWER_BYTES: usize = 1 << 20;
 
 /// An observer that hands every step on to another one, too.
 pub(crate) struct FeedLog {
@@ -39,14 +39,33 @@ impl FeedLog {
         self.changed.subscribe()
     }
 
+    /// Captures a snapshot for `node` and pins the entries that follow it. The caller's borrow
+    /// of `state` keeps entries from being applied in between.
+    pub(crate) fn begin_snapshot(&self, node: NodeId, state: &ClusterState) -> StateImage {
+        if let Some(ring) = &mut *self.locked() {
+            ring.pin(node, state.revision());
+        }
+        state.view_image()
+    }
+
+    pub(crate) fn renew_pin(&self, node: NodeId) {
+        if let Some(ring) = &mut *self.locked() {
+            ring.renew_pin(node);
+        }
+    }
+
+    /// Reads from the follower's position and moves its pin there.
     pub(crate) fn after(
         &self,
         node: NodeId,
-        revision: Revision,
-        chain: Digest,
+        follow: &Follow,
     ) -> Result<Option<Stretch>, StartOver> {
-        match &*self.locked() {
-            Some(ring) => ring.after(node, revision, chain, ANSWER_BYTES),
+        let offset = usize::try_from(follow.offset).unwrap_or(usize::MAX);
+        match &mut *self.locked() {
+            Some(ring) => {
+                ring.pin(node, follow.after);
+                ring.after(node, follow.after, follow.chain, offset, ANSWER_BYTES)
+            }
             // The state has not come to the entry that lets the replicant in.
             None => Ok(None),
         }

@@ -11,6 +11,7 @@
 
 mod followers;
 mod log;
+mod pins;
 mod ring;
 mod server;
 mod transfers;

@@ -5,6 +5,9 @@ use std::collections::VecDeque;
 use quorate_model::feed::StartOver;
 use quorate_model::ids::{Digest, NodeId, Revision};
 use quorate_model::notice::Notice;
+use tokio::time::Instant;
+
+use super::pins::Pins;
 
 /// Where a view can be in the history of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,11 +32,13 @@ pub(crate) struct RingStep {
 pub(crate) struct Stretch {
     pub(crate) end: Mark,
     pub(crate) changes: Vec<Vec<u8>>,
+    /// A page of the entry after `end`, if that is too large for one response.
+    pub(crate) partial: Vec<u8>,
     pub(crate) notices: Vec<Notice>,
 }
 
-/// One that changes more goes into no answer: who has to know of it gets a snapshot.
-const MOST_BYTES: usize = 16 << 20;
+/// Pinned entries may grow the ring to this multiple of its limit.
+const PINNED_GROWTH: usize = 8;
 /// What an entry takes besides its changes, about.
 const STEP_BYTES: usize = 128;
 
@@ -45,6 +50,7 @@ pub(crate) struct Ring {
     steps: VecDeque<RingStep>,
     bytes: usize,
     limit: usize,
+    pins: Pins,
 }
 
 impl RingStep {
@@ -55,12 +61,13 @@ impl RingStep {
 }
 
 impl Ring {
-    pub(crate) const fn new(base: Mark, limit: usize) -> Self {
+    pub(crate) fn new(base: Mark, limit: usize) -> Self {
         Self {
             base,
             steps: VecDeque::new(),
             bytes: 0,
             limit,
+            pins: Pins::default(),
         }
     }
 
@@ -73,48 +80,79 @@ impl Ring {
     pub(crate) fn push(&mut self, step: RingStep) {
         let expected = self.end().revision.next();
         assert_eq!(step.mark.revision, expected, "a gap in the feed");
-        if step.weight() > MOST_BYTES {
-            *self = Self::new(step.mark, self.limit);
-            return;
-        }
         self.bytes += step.weight();
         self.steps.push_back(step);
-        while self.bytes > self.limit
-            && let Some(oldest) = self.steps.pop_front()
-        {
-            self.bytes -= oldest.weight();
-            self.base = oldest.mark;
+        self.evict();
+    }
+
+    /// Retains the entries after `revision` for `node`, replacing its previous pin.
+    pub(crate) fn pin(&mut self, node: NodeId, revision: Revision) {
+        self.pins.set(node, revision, Instant::now());
+        self.evict();
+    }
+
+    pub(crate) fn renew_pin(&mut self, node: NodeId) {
+        self.pins.renew(node, Instant::now());
+    }
+
+    /// Evicts the oldest entries, but never the newest one, whatever its size.
+    fn evict(&mut self) {
+        let now = Instant::now();
+        while self.steps.len() > 1 {
+            let base = self.base.revision;
+            let limit = match self.pins.lowest(base, now) == Some(base) {
+                true => self.limit.saturating_mul(PINNED_GROWTH),
+                false => self.limit,
+            };
+            if self.bytes <= limit {
+                break;
+            }
+            if let Some(oldest) = self.steps.pop_front() {
+                self.bytes -= oldest.weight();
+                self.base = oldest.mark;
+            }
         }
     }
 
     /// What that node has to know after it has come to that revision with that chain, as
-    /// much as goes into one answer; none if there is nothing.
+    /// much as goes into one answer; none if there is nothing. Skips `offset` bytes of the first
+    /// entry's changes.
     pub(crate) fn after(
         &self,
         node: NodeId,
         revision: Revision,
         chain: Digest,
+        mut offset: usize,
         most_bytes: usize,
     ) -> Result<Option<Stretch>, StartOver> {
         let first = self.place_after(revision, chain)?;
         let mut stretch = Stretch {
-            end: self.base,
+            end: first
+                .checked_sub(1)
+                .map_or(self.base, |before| self.steps[before].mark),
             changes: Vec::new(),
+            partial: Vec::new(),
             notices: Vec::new(),
         };
         let mut bytes = 0;
         let mut is_empty = true;
         for step in self.steps.range(first..) {
+            let changes = step.changes.get(std::mem::take(&mut offset)..);
+            let changes = changes.ok_or(StartOver::OtherHistory)?;
+            if is_empty && changes.len() > most_bytes {
+                stretch.partial = changes[..most_bytes].to_vec();
+                return Ok(Some(stretch));
+            }
             let own = step.notices.iter().filter(|(to, _)| *to == node);
             let own = own.map(|(_, notice)| notice);
-            bytes += step.changes.len() + own.clone().map(Notice::weight).sum::<usize>();
+            bytes += changes.len() + own.clone().map(Notice::weight).sum::<usize>();
             if !is_empty && bytes > most_bytes {
                 break;
             }
             is_empty = false;
             stretch.end = step.mark;
-            if !step.changes.is_empty() {
-                stretch.changes.push(step.changes.clone());
+            if !changes.is_empty() {
+                stretch.changes.push(changes.to_vec());
             }
             stretch.notices.extend(own.cloned());
         }
@@ -149,6 +187,7 @@ mod tests {
     use quorate_model::will::Will;
 
     use super::*;
+    use crate::feed::transfers::ABANDONED;
 
     const NODE: NodeId = NodeId::new(1);
     const ALL: usize = usize::MAX;
@@ -176,7 +215,7 @@ mod tests {
     }
 
     fn after(ring: &Ring, revision: u64, most: usize) -> Result<Option<Stretch>, StartOver> {
-        ring.after(NODE, Revision::new(revision), mark(revision).chain, most)
+        ring.after(NODE, Revision::new(revision), mark(revision).chain, 0, most)
     }
 
     #[test]
@@ -213,7 +252,7 @@ mod tests {
         assert!(after(&ring, oldest, ALL).is_ok());
         assert_eq!(after(&ring, oldest - 1, ALL), Err(StartOver::TooFarBehind));
         for revision in [oldest, oldest + 1, 60] {
-            let other = ring.after(NODE, Revision::new(revision), Digest::new(1), ALL);
+            let other = ring.after(NODE, Revision::new(revision), Digest::new(1), 0, ALL);
             assert_eq!(other, Err(StartOver::OtherHistory));
         }
     }
@@ -287,5 +326,58 @@ mod tests {
             changes: Vec::new(),
             notices: Vec::new(),
         });
+    }
+
+    fn append(ring: &mut Ring, entries: usize, changes: &[u8]) {
+        for _ in 0..entries {
+            ring.push(RingStep {
+                mark: mark(ring.end().revision.get() + 1),
+                changes: changes.to_vec(),
+                notices: Vec::new(),
+            });
+        }
+    }
+
+    #[test]
+    fn entry_larger_than_the_ring_is_served_in_pages() {
+        let mut ring = ring(12, 10);
+        let changes: Vec<u8> = (0..250).collect();
+        append(&mut ring, 1, &changes);
+        let read = |offset| ring.after(NODE, Revision::new(12), mark(12).chain, offset, 100);
+        for offset in [0, 100] {
+            let page = read(offset).unwrap().unwrap();
+            assert_eq!((page.end, page.changes.len()), (mark(12), 0));
+            assert_eq!(page.partial, changes[offset..offset + 100]);
+        }
+        let last = read(200).unwrap().unwrap();
+        assert_eq!((last.end, last.partial.len()), (mark(13), 0));
+        assert_eq!(last.changes, [&changes[200..]]);
+        assert_eq!(read(251), Err(StartOver::OtherHistory));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_snapshot_continues_into_streaming_after_the_ring_wraps() {
+        let mut ring = ring(10, 10 * STEP_BYTES);
+        ring.pin(NODE, Revision::new(10));
+        for _ in 0..5 {
+            tokio::time::advance(ABANDONED / 2).await;
+            append(&mut ring, 10, &[]);
+            ring.renew_pin(NODE);
+        }
+        assert_eq!(after(&ring, 10, ALL).unwrap().unwrap().end, mark(60));
+        ring.pin(NODE, Revision::new(60));
+        assert_eq!(ring.bytes, ring.limit);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pins_are_bounded_in_size_and_time() {
+        let mut ring = ring(10, 10 * STEP_BYTES);
+        ring.pin(NODE, Revision::new(10));
+        ring.pin(NodeId::new(2), Revision::new(30));
+        append(&mut ring, 10 * PINNED_GROWTH + 1, &[]);
+        assert_eq!(ring.base, mark(30));
+        tokio::time::advance(ABANDONED).await;
+        append(&mut ring, 1, &[]);
+        assert_eq!(ring.bytes, ring.limit);
     }
 }

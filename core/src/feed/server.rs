@@ -67,7 +67,12 @@ impl<R: Runtime> FeedServer<R> {
             }
             Ok(FeedRequest::Snapshot { piece, moment }) => {
                 self.followers.hear(from.life(), moment, None);
-                let image = || self.core.read_stale(|state| state.view_image()).value;
+                self.log.renew_pin(from.node);
+                let image = || {
+                    self.core
+                        .read_stale(|state| self.log.begin_snapshot(from.node, state))
+                        .value
+                };
                 self.transfers.piece(from.node, piece, image)
             }
             Ok(FeedRequest::Propose { request }) => match self.propose(from.node, &request).await {
@@ -124,7 +129,7 @@ impl<R: Runtime> FeedServer<R> {
             let known = *watermark.borrow_and_update();
             // Before it is looked how far this core is, which is not less than the lease needs.
             let leased = self.followers.leased(from.node);
-            let stretch = match self.log.after(from.node, follow.after, follow.chain) {
+            let stretch = match self.log.after(from.node, &follow) {
                 Ok(stretch) => stretch,
                 Err(why) => return FeedAnswer::StartOver(why),
             };
@@ -136,6 +141,7 @@ impl<R: Runtime> FeedServer<R> {
                     chain: follow.chain,
                     digest: None,
                     changes: Vec::new(),
+                    partial: Vec::new(),
                     notices: Vec::new(),
                     end: self.log.end().unwrap_or(follow.after),
                     watermark: known,
@@ -148,6 +154,7 @@ impl<R: Runtime> FeedServer<R> {
                         chain: stretch.end.chain,
                         digest: Some(stretch.end.digest),
                         changes: stretch.changes,
+                        partial: stretch.partial,
                         notices: stretch.notices,
                         ..nothing
                     },

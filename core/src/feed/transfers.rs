@@ -10,7 +10,7 @@ use quorate_model::state::StateImage;
 use tokio::time::Instant;
 
 /// A transfer that nobody goes on with is given up: it holds a state of the past.
-const ABANDONED: Duration = Duration::from_secs(30);
+pub(super) const ABANDONED: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {

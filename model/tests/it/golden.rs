@@ -317,6 +317,7 @@ fn feed_v1() {
     let follow = FeedRequest::Follow(Follow {
         after: Revision::new(17),
         chain: Digest::new(5),
+        offset: 3,
         heeded: Revision::new(16),
         watermark: Revision::new(12),
         moment: 99,
@@ -329,6 +330,7 @@ fn feed_v1() {
         chain: Digest::new(6),
         digest: Some(Digest::new(7)),
         changes: vec![feed::encode_changes(&changes)],
+        partial: Vec::new(),
         notices: vec![Notice::Taken {
             client: ClientId::new("meter-1").unwrap(),
             epoch: Epoch::new(Revision::new(18)),
