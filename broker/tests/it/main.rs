@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod authentication;
+mod bridges;
 mod broken_invariant;
 mod carriers;
 mod catch_up;

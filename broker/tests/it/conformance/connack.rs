@@ -94,11 +94,11 @@ fn there_is_one_connack() {
     client.send_bytes(&ConnectBytes::new(Version::V5, "client").bytes());
     client.expect_end(ReasonCode::ProtocolError);
     // A refusal is one as well, whatever follows it.
-    let mut refused = broker.socket(Version::V5);
+    let mut refused = broker.socket(Version::V3_1_1);
     let mut connect = ConnectBytes::new(Version::V5, "client");
     connect.level = 6;
     refused.send_bytes(&connect.bytes().repeat(2));
-    assert_eq!(refused.expect_refused(), Some(0x84));
+    assert_eq!(refused.expect_refused(), Some(1));
 }
 
 /// Refused although its session is there.

@@ -100,19 +100,23 @@ fn another_protocol_name_is_refused() {
 
 fn an_unknown_protocol_level_is_refused() {
     let broker = TestBroker::start();
-    for (version, level, code) in [
-        (Version::V3_1_1, 0, 1),
-        (Version::V3_1_1, 3, 1),
-        (Version::V3_1, 4, 1),
-        (Version::V3_1_1, 0x84, 0x84),
-        (Version::V5, 6, 0x84),
-        (Version::V5, 255, 0x84),
+    for (version, level) in [
+        (Version::V3_1_1, 0),
+        (Version::V3_1_1, 3),
+        (Version::V3_1, 4),
+        (Version::V3_1_1, 0x83),
+        (Version::V5, 6),
+        (Version::V5, 0x85),
+        (Version::V5, 255),
     ] {
         let mut connect = ConnectBytes::new(version, "id");
         connect.level = level;
         let mut client = broker.socket(version);
         client.send_bytes(&connect.bytes());
-        assert_eq!(client.expect_refused(), Some(code), "level {level}");
+        let connack = client.receive();
+        assert_eq!(connack.first, 0x20, "level {level}");
+        assert_eq!(connack.body, [0, 1], "level {level}");
+        client.expect_closed();
     }
 }
 
@@ -363,7 +367,9 @@ fn what_follows_a_refused_connect_is_not_heard() {
         unknown.level = 9;
         let refused = ConnectBytes::new(version, &"x".repeat(2000));
         for connect in [malformed, unknown, refused] {
-            let mut client = broker.socket(version);
+            // An unknown level is refused in the 3.1.1 format.
+            let is_known = connect.level == version.level();
+            let mut client = broker.socket(if is_known { version } else { Version::V3_1_1 });
             client.send_bytes(&join(&[
                 &connect.bytes(),
                 &publish(version, 0b0001, "t", None, &[], b"x"),

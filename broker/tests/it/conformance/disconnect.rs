@@ -26,12 +26,14 @@ fn there_is_no_disconnect_before_a_connack() {
     let too_long = ConnectBytes::new(Version::V5, &"x".repeat(2_000));
     let mut unknown = ConnectBytes::new(Version::V5, "id");
     unknown.level = 6;
+    let mut client = broker.socket(Version::V3_1_1);
+    client.send_bytes(&unknown.bytes());
+    assert_eq!(client.expect_refused(), Some(1));
     let method = [0x15, 0, 4, b'n', b'o', b'n', b'e'];
     for bytes in [
         malformed.bytes(),
         twice.bytes(),
         too_long.bytes(),
-        unknown.bytes(),
         vec![0x30, 0],
         vec![0x10, 0xff, 0xff, 0xff, 0xff, 0x01],
         vec![0x10, 0xff, 0xff, 0xff, 0x7f],

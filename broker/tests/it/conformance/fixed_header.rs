@@ -182,9 +182,10 @@ fn packets_without_properties_say_so() {
     // A refusal has a block of properties too.
     let mut refused = broker.socket(version);
     let mut connect = ConnectBytes::new(version, "client");
-    connect.level = 6;
+    // An authentication method that the broker does not support.
+    connect.properties = vec![0x15, 0, 1, b'?'];
     refused.send_bytes(&connect.bytes());
-    assert_eq!(refused.receive().body, [0, 0x84, 0]);
+    assert_eq!(refused.receive().body, [0, 0x8c, 0]);
 }
 
 fn a_packet_that_does_not_say_so_is_malformed() {

@@ -4,6 +4,7 @@
 //! rumqttc runs with all other tests. The others need programs from outside and are
 //! ignored; `.ci/run clients` installs those and runs them.
 
+mod bridge;
 mod matrix;
 mod mosquitto;
 mod programs;

@@ -1,0 +1,85 @@
+//! Clients that set the bridge bit of the protocol level.
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::encode;
+use quorate_mqtt::packet::{Connect, LastWill, Packet, Publish};
+use quorate_mqtt::version::Version;
+
+use crate::support::{Client, TestBroker, message};
+
+fn connect_bridge(broker: &TestBroker, connect: Connect<'_>) -> Client {
+    let version = connect.version;
+    let mut bytes = Vec::new();
+    encode(version, &Packet::Connect(connect), &mut bytes);
+    // The level follows the fixed header and the length-prefixed protocol name.
+    bytes[4 + version.protocol_name().len()] |= 0x80;
+    let mut bridge = broker.socket(version);
+    bridge.send_bytes(&bytes);
+    let connack = bridge.receive();
+    assert_eq!((connack.first, &connack.body[1..]), (0x20, &[0][..]));
+    bridge
+}
+
+fn retained<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
+    Publish {
+        retain: true,
+        ..message(topic, QoS::AtLeastOnce, payload)
+    }
+}
+
+#[test]
+fn bridge_subscriptions_are_no_local_and_retain_as_published() {
+    for version in [Version::V3_1, Version::V3_1_1] {
+        for clean_start in [true, false] {
+            let broker = TestBroker::start();
+            broker.plane.keep_messages();
+            let connect = Connect {
+                clean_start,
+                ..Connect::new(version, "bridge")
+            };
+            let mut bridge = connect_bridge(&broker, connect);
+            bridge.subscribe_to("#", QoS::AtLeastOnce);
+            for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+                bridge.publish(&message("t", qos, b"own"));
+            }
+            let mut other = broker.client(version, "other");
+            other.publish(&message("t", QoS::AtLeastOnce, b"plain"));
+            assert!(!bridge.take_message("t", b"plain").publish().retain);
+            other.publish(&retained("t", b"retained"));
+            assert!(bridge.take_message("t", b"retained").publish().retain);
+            bridge.expect_silence();
+        }
+    }
+}
+
+#[test]
+fn bridge_can_join_a_shared_subscription() {
+    let broker = TestBroker::start();
+    let mut bridge = connect_bridge(&broker, Connect::new(Version::V3_1_1, "bridge"));
+    bridge.subscribe_to("$share/g/t", QoS::AtLeastOnce);
+    let mut other = broker.client(Version::V5, "other");
+    other.publish(&retained("t", b"x"));
+    assert!(bridge.take_message("t", b"x").publish().retain);
+}
+
+#[test]
+fn bridge_reports_its_state_by_publish_and_will() {
+    const STATE: &str = "$SYS/broker/connection/bridge/state";
+    let broker = TestBroker::start();
+    let mut monitor = broker.client(Version::V5, "monitor");
+    monitor.subscribe_to(STATE, QoS::AtLeastOnce);
+    let mut connect = Connect::new(Version::V3_1_1, "bridge");
+    connect.will = Some(LastWill {
+        topic: STATE,
+        payload: b"0",
+        qos: QoS::AtLeastOnce,
+        retain: true,
+        delay_s: 0,
+        properties: Default::default(),
+    });
+    let mut bridge = connect_bridge(&broker, connect);
+    bridge.publish(&retained(STATE, b"1"));
+    monitor.take_message(STATE, b"1");
+    bridge.vanish();
+    monitor.take_message(STATE, b"0");
+}
