@@ -1,5 +1,8 @@
 //! Which edition of the protocol a connection speaks.
 
+/// Set in the protocol level by MQTT 3 bridges (mosquitto's `try_private`).
+pub(crate) const BRIDGE_BIT: u8 = 0x80;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     /// MQTT 3.1, whose protocol name is `MQIsdp`.
@@ -9,6 +12,16 @@ pub enum Version {
 }
 
 impl Version {
+    /// The version that a CONNECT's protocol name and level select, including bridge levels.
+    pub fn from_protocol(name: &[u8], level: u8) -> Option<Self> {
+        match (name, level & !BRIDGE_BIT) {
+            (b"MQIsdp", 3) => Some(Self::V3_1),
+            (b"MQTT", 4) => Some(Self::V3_1_1),
+            (b"MQTT", 5) if level & BRIDGE_BIT == 0 => Some(Self::V5),
+            _ => None,
+        }
+    }
+
     pub const fn protocol_name(self) -> &'static str {
         match self {
             Self::V3_1 => "MQIsdp",

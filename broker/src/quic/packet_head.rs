@@ -19,10 +19,7 @@ pub(super) fn version(bytes: &[u8]) -> Option<Version> {
         Split::Partial { total: None } => return None,
     };
     let (name, rest) = text(body)?;
-    let level = *rest.first()?;
-    [Version::V3_1, Version::V3_1_1, Version::V5]
-        .into_iter()
-        .find(|version| version.level() == level && version.protocol_name().as_bytes() == name)
+    Version::from_protocol(name, *rest.first()?)
 }
 
 /// Whether a CONNACK lets the client in.
@@ -84,6 +81,8 @@ mod tests {
         }
         assert_eq!(version(&[0x10, 7, 0, 4, b'M', b'Q', b'T', b'T', 6]), None);
         assert_eq!(version(&[0x10, 7, 0, 4, b'M', b'Q', b'I', b's', 5]), None);
+        let bridge = [0x10, 7, 0, 4, b'M', b'Q', b'T', b'T', 0x84];
+        assert_eq!(version(&bridge), Some(Version::V3_1_1));
         assert_eq!(version(&[0x10, 0xff, 0xff, 0xff, 0xff]), None);
     }
 

@@ -32,14 +32,14 @@ impl Reactor {
         self.leave(key);
     }
 
-    /// The first bytes are no CONNECT that we know. Version 5 has words for that, and a
-    /// version that is not known is told so in the words of its side of it.
+    /// Closes a connection whose first packet is not a valid CONNECT. An unknown protocol level
+    /// gets a 3.1.1 CONNACK, which is what clients that fall back to another level look for.
     pub(super) fn refuse_connect_bytes(&mut self, key: ConnectionKey, error: DecodeError) {
-        let version = match error {
-            DecodeError::UnknownVersion { level } if level < Version::V5.level() => Version::V3_1_1,
-            DecodeError::UnknownVersion { .. } => Version::V5,
-            _ => return self.leave(key),
-        };
-        self.refuse_connect(key, version, error.reason());
+        match error {
+            DecodeError::UnknownVersion { .. } => {
+                self.refuse_connect(key, Version::V3_1_1, error.reason());
+            }
+            _ => self.leave(key),
+        }
     }
 }

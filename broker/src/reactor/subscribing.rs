@@ -69,6 +69,11 @@ impl Reactor {
         let filter = TopicFilter::new(request.filter)
             .unwrap_or_else(|error| panic!("the session has checked it: {error}"));
         let mut options = request.options;
+        if self.sessions[session].session.terms().is_bridge {
+            // No Local is not defined for shared subscriptions (MQTT-3.8.3-4).
+            options.no_local = filter.share_group().is_none();
+            options.retain_as_published = true;
+        }
         options.qos = options.qos.min(self.shared.config.limits.max_qos);
         let is_kept = self.sessions[session].kept.is_some();
         if is_kept && filter.share_group().is_some() {

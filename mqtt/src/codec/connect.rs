@@ -8,7 +8,7 @@ use super::qos_from_bits;
 use super::reader::Reader;
 use super::writer::{write_binary, write_counted, write_text};
 use crate::packet::{Connect, LastWill, PublishProperties};
-use crate::version::Version;
+use crate::version::{BRIDGE_BIT, Version};
 
 pub(super) const FIRST: u8 = 0x10;
 /// The flags of the will's QoS and retain.
@@ -52,10 +52,11 @@ pub fn decode_connect(frame: Frame<'_>) -> Result<Connect<'_>, DecodeError> {
         });
     }
     let mut reader = Reader::new(frame.body);
-    let version = read_version(&mut reader)?;
+    let (version, is_bridge) = read_version(&mut reader)?;
     let flags = Flags::read(reader.u8()?, version)?;
     let keep_alive_s = reader.u16()?;
     let mut connect = Connect {
+        is_bridge,
         clean_start: flags.clean_start,
         keep_alive_s,
         ..Connect::new(version, "")
@@ -83,14 +84,13 @@ pub fn decode_connect(frame: Frame<'_>) -> Result<Connect<'_>, DecodeError> {
     }
 }
 
-fn read_version(reader: &mut Reader<'_>) -> Result<Version, DecodeError> {
+/// Returns the version and whether the client is a bridge.
+fn read_version(reader: &mut Reader<'_>) -> Result<(Version, bool), DecodeError> {
     let name = reader.binary()?;
     let level = reader.u8()?;
-    match (name, level) {
-        (b"MQIsdp", 3) => Ok(Version::V3_1),
-        (b"MQTT", 4) => Ok(Version::V3_1_1),
-        (b"MQTT", 5) => Ok(Version::V5),
-        (b"MQTT" | b"MQIsdp", level) => Err(DecodeError::UnknownVersion { level }),
+    match (Version::from_protocol(name, level), name) {
+        (Some(version), _) => Ok((version, level & BRIDGE_BIT != 0)),
+        (None, b"MQTT" | b"MQIsdp") => Err(DecodeError::UnknownVersion { level }),
         _ => Err(Malformed::ProtocolName.into()),
     }
 }
@@ -179,7 +179,8 @@ pub(super) fn encode(connect: &Connect<'_>, out: &mut Vec<u8>) {
     out.push(FIRST);
     write_counted(out, |out| {
         write_text(out, version.protocol_name());
-        out.push(version.level());
+        let bridge_bit = if connect.is_bridge { BRIDGE_BIT } else { 0 };
+        out.push(version.level() | bridge_bit);
         out.push(flags_of(connect));
         out.extend_from_slice(&connect.keep_alive_s.to_be_bytes());
         if version.is_5() {

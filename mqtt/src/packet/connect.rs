@@ -10,6 +10,8 @@ use crate::version::Version;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Connect<'a> {
     pub version: Version,
+    /// The client is another broker (protocol level 0x83 or 0x84). Not valid in MQTT 5.
+    pub is_bridge: bool,
     /// Clean session in version 3, clean start in 5.
     pub clean_start: bool,
     pub keep_alive_s: u16,
@@ -45,6 +47,7 @@ impl<'a> Connect<'a> {
     pub fn new(version: Version, client_id: &'a str) -> Self {
         Self {
             version,
+            is_bridge: false,
             clean_start: true,
             keep_alive_s: 0,
             client_id,
@@ -69,6 +72,7 @@ impl std::fmt::Debug for Connect<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Connect")
             .field("version", &self.version)
+            .field("is_bridge", &self.is_bridge)
             .field("clean_start", &self.clean_start)
             .field("keep_alive_s", &self.keep_alive_s)
             .field("client_id", &self.client_id)

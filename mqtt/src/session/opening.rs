@@ -181,6 +181,7 @@ fn terms(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -> Terms {
     let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
     Terms {
         version,
+        is_bridge: connect.is_bridge,
         send_quota: asked.min(limits.max_inflight),
         receive_maximum: version.is_5().then_some(limits.receive_maximum),
         max_packet_bytes: connect

@@ -13,6 +13,8 @@ pub(super) const LARGEST_PACKET: u32 = (MAX_FIXED_HEADER_BYTES + MAX_VARIABLE_IN
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms {
     pub version: Version,
+    /// Subscriptions made on this connection are No Local and Retain As Published.
+    pub is_bridge: bool,
     /// How many messages of QoS 1 and 2 may be under way to the client.
     pub send_quota: NonZeroU16,
     /// How many of them the client may have under way; none for version 3.

@@ -234,3 +234,15 @@ fn a_connect_says_itself_of_which_version_it_is() {
         assert_eq!(decoded, Ok(Packet::Connect(plain(V5))));
     }
 }
+
+#[test]
+fn bridge_levels_round_trip() {
+    for (version, start) in [(V3_1, "[MQIsdp] 83"), (V3_1_1, "[MQTT] 84")] {
+        let connect = Connect {
+            is_bridge: true,
+            ..Connect::new(version, "b")
+        };
+        let notation = format!("10 ({start} 02 0000 [b])");
+        same(version, &notation, &Packet::Connect(connect));
+    }
+}

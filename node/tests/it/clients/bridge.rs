@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Publish, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, Publish, SubscriptionOptions};
+use quorate_mqtt::version::Version;
 
 use crate::client::{Client, message};
 use crate::support::ports::free_port;
@@ -134,4 +135,32 @@ fn default_mosquitto_bridge_does_not_loop() {
 #[ignore = "needs the mosquitto broker"]
 fn clean_session_mqtt_3_1_mosquitto_bridge_does_not_loop() {
     check_two_way_bridge("cleansession true\nbridge_protocol_version mqttv31");
+}
+
+#[test]
+fn bridge_session_keeps_its_options_on_another_node() {
+    let home = tempfile::tempdir().unwrap();
+    let tiers = Tiers::start(home.path(), 1, 2);
+    let connect = |node| {
+        let mut bridge = Client::open(tiers.address(node), Version::V3_1_1);
+        bridge.connect(&Connect {
+            is_bridge: true,
+            clean_start: false,
+            ..Connect::new(Version::V3_1_1, "edge")
+        });
+        bridge
+    };
+    let mut other = client(tiers.address(0), "other");
+    let mut bridge = connect(0);
+    bridge.subscribe_to("t", QoS::AtLeastOnce);
+    bridge.publish(&retained("t", b"own, first node"));
+    bridge.leave();
+    other.publish(&retained("t", b"backlog"));
+
+    let mut bridge = connect(1);
+    assert!(bridge.take_message("t", b"backlog").publish().retain);
+    bridge.publish(&retained("t", b"own, second node"));
+    other.publish(&retained("t", b"sentinel"));
+    assert!(bridge.take_message("t", b"sentinel").publish().retain);
+    bridge.expect_silence();
 }
