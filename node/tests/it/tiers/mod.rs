@@ -10,6 +10,7 @@ mod messages;
 mod operators;
 mod outsiders;
 mod sessions;
+mod shared_strategies;
 #[path = "../../../../raft-store/tests/it/common/shim.rs"]
 #[allow(dead_code, unreachable_pub)]
 mod shim;
