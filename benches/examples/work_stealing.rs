@@ -66,7 +66,6 @@ struct Subscriber {
 
 /// What a client's two tasks and those of its publishers share.
 struct Client {
-    number: SessionNumber,
     version: Version,
     inner: Mutex<Inner>,
     /// There is something to be written, or room again.
@@ -152,7 +151,6 @@ async fn greet(broker: Arc<Broker>, stream: TcpStream) {
         let number = SessionNumber(broker.sessions.fetch_add(1, Ordering::Relaxed));
         let session = Session::open(opening, number, broker.now());
         let client = Client {
-            number,
             version,
             inner: Mutex::new(Inner {
                 session,
@@ -292,7 +290,7 @@ impl Broker {
             qos: publish.qos,
             retain: false,
             expires: Moment::NEVER,
-            publisher: Some(publisher.number),
+            publisher: None,
         };
         let mut properties = Vec::new();
         write_properties(&publish.properties, &mut properties);

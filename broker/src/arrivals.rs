@@ -5,13 +5,12 @@
 //! subscribes later waits until the view has it.
 
 use std::collections::BTreeMap;
-use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use foldhash::fast::FixedState;
 use quorate_model::ids::Revision;
 use quorate_model::retained::RetainedBound;
+use quorate_model::stable_hash::stable_hash;
 use quorate_model::topic_filter::TopicFilter;
 use quorate_model::topic_name::TopicName;
 use quorate_mqtt::message::Passing;
@@ -243,7 +242,7 @@ fn row_of(topic: &TopicName, control: &dyn ControlPlane) -> Row {
 
 /// Tells a payload from others of its topic.
 pub(crate) fn mark_of(payload: &[u8]) -> u64 {
-    FixedState::with_seed(0).hash_one(payload)
+    stable_hash(0, payload)
 }
 
 #[cfg(test)]

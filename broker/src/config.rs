@@ -5,6 +5,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_model::affinity::Affinity;
 use quorate_model::mutant::Planted;
 use quorate_model::retained::RetainedBound;
 use quorate_mqtt::limits::Limits;
@@ -96,6 +97,15 @@ pub enum SharedStrategy {
 impl SharedStrategy {
     /// Whether it matters which member gets a message.
     pub(crate) const fn is_bound(self) -> bool {
-        matches!(self, Self::Sticky | Self::HashClientId | Self::HashTopic)
+        self.affinity().is_some()
+    }
+
+    pub(crate) const fn affinity(self) -> Option<Affinity> {
+        match self {
+            Self::HashClientId => Some(Affinity::Publisher),
+            Self::HashTopic => Some(Affinity::Topic),
+            Self::Sticky => Some(Affinity::Group),
+            Self::Random | Self::RoundRobin | Self::Local => None,
+        }
     }
 }

@@ -20,6 +20,7 @@ mod schema;
 mod table;
 mod validated_text;
 
+pub mod affinity;
 pub mod authority;
 pub mod ban;
 pub mod candidate;
@@ -46,6 +47,7 @@ pub mod rules;
 pub mod session;
 pub mod shard;
 pub mod sighting;
+pub mod stable_hash;
 pub mod state;
 pub mod text;
 pub mod timing;

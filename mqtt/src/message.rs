@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_model::retained::QoS;
+use quorate_model::stable_hash::ClientMark;
 
 use crate::moment::Moment;
 
@@ -20,7 +21,7 @@ pub struct Traits {
     pub retain: bool,
     pub expires: Moment,
     /// None for what the broker itself sends on somebody's behalf.
-    pub publisher: Option<SessionNumber>,
+    pub publisher: Option<ClientMark>,
 }
 
 /// A message that somebody has to keep. Its texts and bytes lie in one buffer.

@@ -1,7 +1,6 @@
 //! The cluster's message log, as this node's clients write to it and read it.
 
 mod catch_up;
-mod content;
 mod pull;
 mod tail;
 mod traffic;
@@ -11,9 +10,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(crate) use catch_up::{CatchUpQueue, Cursor};
-pub(crate) use content::{ClientMark, Content};
 pub(crate) use pull::{Members, Pull};
 use quorate_model::session::Position;
+pub(crate) use quorate_model::shard::Content;
 use quorate_model::shard::LogLayout;
 pub(crate) use tail::{Answered, Question, Round, Tail};
 pub(crate) use writer::{LogWaiter, LogWaiters, LogWriter};

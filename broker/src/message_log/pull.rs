@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_model::affinity::Affinity;
 use quorate_model::ids::{MessageNumber, Revision};
 use quorate_model::shard::{Dealt, GroupWish};
 use quorate_model::topic_filter::TopicFilter;
@@ -111,6 +112,7 @@ impl Pull {
         group: &TopicFilter,
         known: Revision,
         members: Members,
+        affinity: Option<Affinity>,
     ) -> Option<GroupWish> {
         let room = self.window.saturating_sub(self.held.len());
         let room = match members {
@@ -139,6 +141,7 @@ impl Pull {
             done: std::mem::take(&mut self.untold),
             held: self.held.iter().copied().collect(),
             room: room as u32,
+            affinity: affinity.filter(|_| members != Members::Away),
             number: 0,
         })
     }
@@ -204,7 +207,7 @@ mod tests {
 
     fn ask(pull: &mut Pull, members: Members) -> Option<(u64, Vec<u64>, Vec<u64>, u32)> {
         let group = TopicFilter::new("$share/g/t").unwrap();
-        let wish = pull.wish(0, &group, Revision::default(), members)?;
+        let wish = pull.wish(0, &group, Revision::default(), members, None)?;
         let numbers = |all: Vec<MessageNumber>| all.into_iter().map(MessageNumber::get).collect();
         let (done, held) = (numbers(wish.done), numbers(wish.held));
         Some((wish.dealer, done, held, wish.room))

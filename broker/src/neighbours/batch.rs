@@ -7,6 +7,7 @@
 //!
 //! message      traits: 1 | topic: 2+n | properties: 4+n | payload: 4+n
 //!              | left: 8, if it expires | groups: 2 and (2+n)*, if there are any
+//!              | publisher: 8, if there are groups; 0 for none
 //! ```
 //!
 //! Numbers are little-endian; a text or bytes follow their length.
@@ -17,6 +18,7 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_model::ids::Incarnation;
 use quorate_model::retained::QoS;
+use quorate_model::stable_hash::ClientMark;
 use quorate_mqtt::message::{Passing, Traits};
 use quorate_mqtt::moment::Moment;
 use thiserror::Error;
@@ -139,6 +141,8 @@ impl BatchWriter {
             for group in groups.take(most) {
                 put_short(bytes, group.as_bytes());
             }
+            let publisher = traits.publisher.map_or(0, |mark| mark.0);
+            bytes.extend_from_slice(&publisher.to_le_bytes());
         }
     }
 
@@ -294,16 +298,19 @@ impl<'a> Reader<'a> {
             false => Moment::NEVER,
         };
         let mut groups = Vec::new();
+        let mut publisher = None;
         if marks & HAS_GROUPS != 0 {
             for _ in 0..u16::from_le_bytes(self.array()?) {
                 groups.push(self.short_text()?);
             }
+            let mark = self.number()?;
+            publisher = (mark != 0).then_some(ClientMark(mark));
         }
         let traits = Traits {
             qos,
             retain: marks & RETAIN != 0,
             expires,
-            publisher: None,
+            publisher,
         };
         Ok(ReceivedMessage {
             message: Passing::new(traits, topic, properties, payload),
@@ -350,7 +357,7 @@ mod tests {
                 qos,
                 retain: *retain,
                 expires: left.map_or(Moment::NEVER, |left| NOW.plus_millis(left)),
-                publisher: None,
+                publisher: retain.then_some(ClientMark(7)),
             };
             let message = Passing::new(traits, topic, properties, payload);
             writer.add(
@@ -374,6 +381,8 @@ mod tests {
             read_messages(&messages, NOW, |received| {
                 let Passing { traits, topic, properties, payload, .. } = received.message;
                 assert_eq!(usize::from(received.hops), payload.len() % 8);
+                let has_publisher = traits.retain && !received.groups.is_empty();
+                assert_eq!(traits.publisher, has_publisher.then_some(ClientMark(7)));
                 let left = (traits.expires != Moment::NEVER)
                     .then(|| NOW.millis_until(traits.expires));
                 let groups = received.groups.into_iter().map(str::to_owned).collect();

@@ -1,17 +1,17 @@
 //! Messages for other nodes.
 
 use std::collections::BTreeMap;
-use std::hash::BuildHasher;
 use std::sync::atomic::Ordering;
 
-use foldhash::fast::FixedState;
 use quorate_model::Target;
+use quorate_model::affinity::RoutingKey;
 use quorate_model::command::Command;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::index::MatchCache;
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::QoS;
 use quorate_model::shard::FullDisk;
+use quorate_model::stable_hash::ClientMark;
 use quorate_model::topic_filter::TopicFilter;
 use quorate_model::topic_name::TopicName;
 use quorate_mqtt::message::Passing;
@@ -98,7 +98,7 @@ struct Gathered {
 struct Choice<'a> {
     strategy: SharedStrategy,
     topic: &'a str,
-    client_hash: u64,
+    publisher: Option<ClientMark>,
 }
 
 impl Found {
@@ -196,7 +196,7 @@ impl Forwarding {
         shared: &Shared,
         router: &Router,
         (topic, qos): (&str, QoS),
-        client_hash: u64,
+        publisher: Option<ClientMark>,
     ) {
         let Self {
             cache,
@@ -211,7 +211,7 @@ impl Forwarding {
         let choice = Choice {
             strategy: shared.config.shared_strategy,
             topic,
-            client_hash,
+            publisher,
         };
         let is_for_log = router.is_for_log(qos);
         found.is_unknown = true;
@@ -317,27 +317,16 @@ impl Choice<'_> {
         own: Option<NodeId>,
         choices: u64,
     ) -> Option<NodeId> {
-        let hasher = FixedState::with_seed(0);
-        let number = match self.strategy {
-            SharedStrategy::Local if own.is_some() => return None,
-            SharedStrategy::HashClientId => self.client_hash,
-            SharedStrategy::HashTopic => hasher.hash_one(self.topic),
-            SharedStrategy::Sticky => hasher.hash_one(filter),
-            // By turns would be unfair as soon as two groups take turns with each other.
-            SharedStrategy::Random | SharedStrategy::RoundRobin | SharedStrategy::Local => {
-                hasher.hash_one(choices)
-            }
-        };
-        let Some(own) = own else {
-            return Some(nodes[number as usize % nodes.len()]);
-        };
-        let place_of_own = nodes.partition_point(|node| *node < own);
-        let place = number as usize % (nodes.len() + 1);
-        match place.cmp(&place_of_own) {
-            std::cmp::Ordering::Less => Some(nodes[place]),
-            std::cmp::Ordering::Equal => None,
-            std::cmp::Ordering::Greater => Some(nodes[place - 1]),
+        if self.strategy == SharedStrategy::Local && own.is_some() {
+            return None;
         }
+        let key = match self.strategy.affinity() {
+            Some(affinity) => affinity.key(filter.as_str(), self.topic, self.publisher),
+            // Pseudo-random: groups share the counter, so strict rotation could starve a node.
+            None => RoutingKey(choices),
+        };
+        let chosen = key.node(nodes.iter().copied().chain(own));
+        chosen.filter(|node| Some(*node) != own)
     }
 }
 

@@ -38,7 +38,7 @@ impl Reactor {
             (message.qos, message.expires)
         });
         self.forwarding
-            .find(&shared, &shared.router(), (topic, qos), 0);
+            .find(&shared, &shared.router(), (topic, qos), None);
         if !self.forwarding.leave_latecomers(told) {
             return;
         }

@@ -296,7 +296,7 @@ impl Reactor {
             qos: content.qos,
             retain: content.retain,
             expires: self.moment_of(content.expires),
-            publisher: None,
+            publisher: content.publisher,
         };
         let shards = self.log.reach.len() as u8;
         Some(Logged {

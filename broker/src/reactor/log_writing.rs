@@ -13,6 +13,7 @@ use quorate_model::ids::Revision;
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::QoS;
 use quorate_model::shard::{KeptMessage, PublishId, UnreleasedId};
+use quorate_model::stable_hash::ClientMark;
 use quorate_mqtt::message::{Message, Passing};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
@@ -20,7 +21,7 @@ use quorate_mqtt::session::{Farewell, Input, Ticket};
 
 use super::Reactor;
 use super::log_reading::LogDesk;
-use crate::message_log::{ClientMark, Content, LogWaiter};
+use crate::message_log::{Content, LogWaiter};
 use crate::neighbours::Outstanding;
 use crate::proposals::Publisher;
 use crate::session_table::SessionKey;
@@ -35,7 +36,6 @@ const FULL_BYTES: usize = 4 * 1024 * 1024;
 pub(super) struct LogSender {
     /// All messages of one client are in one shard.
     shard: u8,
-    publisher: Option<ClientMark>,
     /// Of a message that its client may send again to another node.
     pub(super) id: Option<PublishId>,
     session: Option<SessionKey>,
@@ -148,7 +148,6 @@ impl Reactor {
             return None;
         }
         let entry = by.and_then(|session| self.sessions.get(session));
-        let mark = entry.map(|entry| ClientMark::of(entry.session.client_id()));
         let kept = entry.and_then(|entry| Some((entry.epoch, entry.kept.as_ref()?.id)));
         let ticket = publisher.map(|publisher| publisher.ticket);
         let id = match (kept, ticket.filter(|it| it.qos() == QoS::ExactlyOnce)) {
@@ -163,11 +162,10 @@ impl Reactor {
         };
         let sorted_by = match self.shared.is_mutant(Mutant::ShardByTopic) {
             true => message.topic.bytes().map(u64::from).sum(),
-            false => mark.map_or(0, |mark| mark.0),
+            false => message.traits.publisher.map_or(0, |mark| mark.0),
         };
         Some(LogSender {
             shard: (sorted_by % shards) as u8,
-            publisher: mark,
             id,
             session: by,
         })
@@ -213,7 +211,15 @@ impl Reactor {
         waiting: Option<Outstanding>,
     ) -> bool {
         let expires = self.wall_expiry(message.traits.expires);
-        let content = Content::of(message, sender.publisher, expires).to_bytes();
+        let content = Content {
+            qos: message.traits.qos,
+            retain: message.traits.retain,
+            publisher: message.traits.publisher,
+            expires,
+            properties: message.properties,
+            payload: message.payload,
+        }
+        .to_bytes();
         let kept = KeptMessage {
             id: sender.id.map(|id| self.renewed(id, sender.session)),
             topic: message.topic,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_model::command::Command;
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::{self, QoS};
+use quorate_model::stable_hash::ClientMark;
 use quorate_model::topic_name::TopicName;
 use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::message::{Passing, SessionNumber, Traits};
@@ -37,7 +38,7 @@ impl Reactor {
             qos: publish.qos,
             retain: publish.retain,
             expires: expiry_s.map_or(Moment::NEVER, |seconds| self.now.plus_seconds(seconds)),
-            publisher: Some(number),
+            publisher: Some(ClientMark::of(self.sessions[session].session.client_id())),
         };
         let mut properties = std::mem::take(&mut self.scratch.properties);
         properties.clear();
@@ -92,12 +93,11 @@ impl Reactor {
         }
         let mut routed = std::mem::take(&mut self.scratch.routed);
         let router = self.shared.router();
-        let entry = by.and_then(|session| self.sessions.get(session));
-        let client_hash = entry.map_or(0, |entry| router.client_hash(entry.session.client_id()));
         match concerns_others {
             true => {
                 let (shared, topic) = (&self.shared, (message.topic, message.traits.qos));
-                self.forwarding.find(shared, &router, topic, client_hash);
+                self.forwarding
+                    .find(shared, &router, topic, message.traits.publisher);
             }
             false => self.forwarding.find_nobody(),
         }
@@ -132,7 +132,6 @@ impl Reactor {
         router.route(
             message,
             Groups::AllBut(&self.forwarding.found().elsewhere),
-            client_hash,
             self.number,
             &mut self.router_cache,
             &mut self.sessions,

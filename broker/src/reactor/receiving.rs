@@ -96,7 +96,6 @@ impl Reactor {
         router.route(
             message,
             Groups::Only(&groups),
-            0,
             self.number,
             &mut self.router_cache,
             &mut self.sessions,
@@ -137,7 +136,7 @@ impl Reactor {
         let group = group?;
         let mut routed = std::mem::take(&mut self.scratch.routed);
         let router = self.shared.router();
-        router.route_to_group(group, message, 0, self.number, &mut routed);
+        router.route_to_group(group, message, self.number, &mut routed);
         drop(router);
         self.deliver_all(message, &mut routed);
         self.scratch.routed = routed;

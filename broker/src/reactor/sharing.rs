@@ -123,13 +123,14 @@ impl Reactor {
     fn ask_for_group(&mut self, group: &TopicFilter) {
         let wanted = self.wanted_as_of(group);
         let members = self.members_of(group, wanted);
+        let affinity = self.shared.config.shared_strategy.affinity();
         let Some(pulls) = self.groups.pulls.get_mut(group) else {
             return;
         };
         for (shard, pull) in (0..).zip(pulls.iter_mut()) {
             pull.sweep();
             let known = wanted.unwrap_or_default();
-            if let Some(wish) = pull.wish(shard, group, known, members) {
+            if let Some(wish) = pull.wish(shard, group, known, members, affinity) {
                 self.shared.ask_for_group(self.number, wish);
             }
         }
@@ -158,13 +159,14 @@ impl Reactor {
         }
         let wanted = self.wanted_as_of(group);
         let members = self.members_of(group, wanted);
+        let affinity = self.shared.config.shared_strategy.affinity();
         let Some(pull) = self.pull(group, shard) else {
             return;
         };
         // What nobody had room for is asked for later.
         if !pull.sweep()
             && let Some(known) = wanted
-            && let Some(wish) = pull.wish(shard, group, known, members)
+            && let Some(wish) = pull.wish(shard, group, known, members, affinity)
         {
             self.shared.ask_for_group(self.number, wish);
         }
@@ -189,9 +191,8 @@ impl Reactor {
             };
             let mut routed = std::mem::take(&mut self.scratch.routed);
             let router = self.shared.router();
-            let client_hash = logged.origin.publisher.map_or(0, |mark| mark.0);
             let message = &logged.message;
-            router.route_to_group(number, message, client_hash, self.number, &mut routed);
+            router.route_to_group(number, message, self.number, &mut routed);
             drop(router);
             routed.lend(&loan);
             drop(loan);

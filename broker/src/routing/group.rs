@@ -3,10 +3,10 @@
 //! Who gets the next message is chosen by all reactors at once, each for its publishers,
 //! so what a choice changes is atomic.
 
-use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
-use foldhash::fast::FixedState;
+use quorate_model::affinity::RoutingKey;
+use quorate_model::stable_hash::ClientMark;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::session::GroupNumber;
 
@@ -64,7 +64,7 @@ pub(super) struct Choice<'a> {
     pub(super) strategy: SharedStrategy,
     pub(super) hash_seed: u64,
     pub(super) topic: &'a str,
-    pub(super) client_hash: u64,
+    pub(super) publisher: Option<ClientMark>,
     /// Who does not get it, if there is anybody else.
     pub(super) gone: Option<(Seat, Absence)>,
 }
@@ -186,17 +186,19 @@ impl Group {
             // So that all are asked in turn.
             return Some(gone + 1);
         }
-        let hasher = FixedState::with_seed(choice.hash_seed);
+        let count = self.members.len();
         Some(match choice.strategy {
             SharedStrategy::RoundRobin | SharedStrategy::Sticky | SharedStrategy::Local => {
                 self.next.load(Ordering::Relaxed)
             }
             // Scattered, if not by chance: nobody outside knows the seed.
             SharedStrategy::Random => {
-                hasher.hash_one(self.choices.load(Ordering::Relaxed)) as usize
+                RoutingKey(choice.hash_seed ^ self.choices.load(Ordering::Relaxed)).member(count)
             }
-            SharedStrategy::HashClientId => choice.client_hash as usize,
-            SharedStrategy::HashTopic => hasher.hash_one(choice.topic) as usize,
+            SharedStrategy::HashClientId => {
+                RoutingKey::of_publisher(choice.publisher).member(count)
+            }
+            SharedStrategy::HashTopic => RoutingKey::of_text(choice.topic).member(count),
         })
     }
 }

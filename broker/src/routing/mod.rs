@@ -14,17 +14,16 @@ mod target;
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::hash::BuildHasher;
 use std::num::NonZeroU64;
 
 pub(crate) use absence::Absence;
-use foldhash::fast::FixedState;
 use group::{Choice, Group, Member};
 use pattern::Pattern;
 use quorate_model::client_id::ClientId;
 use quorate_model::ids::Revision;
 use quorate_model::index::{FilterIndex, MatchCache};
 use quorate_model::retained::QoS;
+use quorate_model::stable_hash::ClientMark;
 use quorate_model::topic_filter::TopicFilter;
 use quorate_mqtt::message::{Passing, SessionNumber};
 use quorate_mqtt::session::GroupNumber;
@@ -33,7 +32,6 @@ pub(crate) use subscriber::Subscriber;
 pub(crate) use target::Target;
 
 use crate::config::SharedStrategy;
-use crate::message_log::ClientMark;
 use crate::places::Places;
 use crate::seat::{ReactorNumber, Seat};
 use crate::session_table::{SessionKey, SessionTable};
@@ -210,21 +208,6 @@ impl Router {
         groups.find(|group| &*group.name == name)
     }
 
-    /// What tells the clients apart whose messages a group shares by client; nothing does
-    /// if it shares them otherwise.
-    pub(crate) fn client_hash(&self, client_id: &ClientId) -> u64 {
-        match self.strategy {
-            SharedStrategy::HashClientId => {
-                FixedState::with_seed(self.hash_seed).hash_one(client_id)
-            }
-            SharedStrategy::Random
-            | SharedStrategy::RoundRobin
-            | SharedStrategy::Sticky
-            | SharedStrategy::Local
-            | SharedStrategy::HashTopic => 0,
-        }
-    }
-
     /// Whether this node has to have a route for it.
     pub(crate) fn has(&self, filter: &TopicFilter) -> bool {
         match filter.share_group() {
@@ -250,18 +233,16 @@ impl Router {
 
     /// Finds who gets a message that has come to the reactor `here`: one target for each
     /// of its sessions, the reactors that have others, and somebody of each group.
-    #[allow(clippy::too_many_arguments)]
     pub(crate) fn route(
         &self,
         message: &Passing<'_>,
         groups: Groups<'_>,
-        client_hash: u64,
         here: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
         routed: &mut Routed,
     ) {
-        let choice = self.choice(message, client_hash, None);
+        let choice = self.choice(message, None);
         let matching = cache.matches(&self.index, message.topic);
         let mark = (matching.len() > 1).then(|| sessions.next_mark());
         let is_logged = self.is_for_log(message.traits.qos);
@@ -418,9 +399,7 @@ impl Router {
         here: ReactorNumber,
         routed: &mut Routed,
     ) {
-        // Nobody may know any more whose message it was; all of them go the same way.
-        let client_hash = 0;
-        let choice = self.choice(message, client_hash, Some((gone, why)));
+        let choice = self.choice(message, Some((gone, why)));
         if let Some(group) = self.group(group)
             && let Some(member) = group.choose(&choice)
             && match why {
@@ -474,11 +453,10 @@ impl Router {
         &self,
         number: GroupNumber,
         message: &Passing<'_>,
-        client_hash: u64,
         here: ReactorNumber,
         routed: &mut Routed,
     ) {
-        let choice = self.choice(message, client_hash, None);
+        let choice = self.choice(message, None);
         if let Some(group) = self.group(number)
             && let Some(member) = group.choose(&choice)
         {
@@ -492,17 +470,12 @@ impl Router {
         groups.find(|group| group.number == number)
     }
 
-    fn choice<'a>(
-        &self,
-        message: &Passing<'a>,
-        client_hash: u64,
-        gone: Option<(Seat, Absence)>,
-    ) -> Choice<'a> {
+    fn choice<'a>(&self, message: &Passing<'a>, gone: Option<(Seat, Absence)>) -> Choice<'a> {
         Choice {
             strategy: self.strategy,
             hash_seed: self.hash_seed,
             topic: message.topic,
-            client_hash,
+            publisher: message.traits.publisher,
             gone,
         }
     }

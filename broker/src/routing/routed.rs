@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_model::stable_hash::ClientMark;
 use quorate_mqtt::message::{Passing, SessionNumber};
 use quorate_mqtt::session::{GroupNumber, Loan};
 
@@ -47,7 +48,9 @@ impl Routed {
         let publisher = message.traits.publisher;
         for subscriber in subscribers {
             let session = subscriber.seat.session;
-            if subscriber.options.no_local && publisher == Some(sessions.number(session)) {
+            if subscriber.options.no_local
+                && publisher == Some(ClientMark::of(sessions[session].session.client_id()))
+            {
                 continue;
             }
             let earlier = mark.and_then(|mark| sessions.mark(session, mark, self.targets.len()));

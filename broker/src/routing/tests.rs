@@ -86,7 +86,6 @@ impl World {
         self.router.route(
             &message,
             Groups::AllBut(&[]),
-            publisher,
             HERE,
             cache,
             sessions,
@@ -110,7 +109,8 @@ fn message(topic: &str, publisher: Option<u64>) -> Passing<'_> {
         qos: QoS::ExactlyOnce,
         retain: false,
         expires: Moment::NEVER,
-        publisher: publisher.map(SessionNumber),
+        publisher: publisher
+            .map(|number| ClientMark::of(&ClientId::new(format!("client{number}")).unwrap())),
     };
     Passing::new(traits, topic, &[], b"")
 }

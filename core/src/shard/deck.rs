@@ -16,6 +16,7 @@ use quorate_model::state::GroupStand;
 use quorate_model::topic_filter::TopicFilter;
 use tokio::time::Instant;
 
+use crate::shard::consumers::Consumers;
 use crate::shard::wanted::Wanted;
 
 /// When so many others of the group were dealt since, and it has taken so long, a message is somebody
@@ -40,8 +41,9 @@ pub(crate) struct Deck {
     heard: BTreeSet<NodeId>,
     /// The last leader may have dealt those before it.
     inherited: MessageNumber,
-    /// Nothing from there on was dealt by this core.
+    /// Every message before this offset has been dispatched.
     next: MessageNumber,
+    consumers: Consumers,
     taken: BTreeMap<MessageNumber, Origin>,
     back: BTreeSet<MessageNumber>,
     /// Done all the same, from `next` on.
@@ -100,6 +102,7 @@ impl Deck {
             heard: BTreeSet::new(),
             inherited: MessageNumber::default(),
             next: stand.next,
+            consumers: Consumers::default(),
             taken: BTreeMap::new(),
             back: BTreeSet::new(),
             done: BTreeSet::new(),
@@ -142,6 +145,11 @@ impl Deck {
             if self.back.remove(&number) || number >= self.next {
                 self.taken.entry(number).or_insert(by);
             }
+        }
+        if take.wish.affinity.is_none() {
+            self.consumers.remove(by.node);
+        } else if take.wish.room > 0 || self.taken.values().any(|holder| *holder == by) {
+            self.consumers.refresh(by.node, Instant::now());
         }
         has_lost
     }
@@ -188,9 +196,20 @@ impl Deck {
         is_open
     }
 
+    /// Where to scan for the polling node, and whether the scan is for redeliveries. `None` while
+    /// the group is too far ahead of its oldest unacknowledged message.
+    pub(crate) fn scan_start(&mut self, take: &Take) -> Option<(MessageNumber, bool)> {
+        let is_busy = |node| self.taken.values().any(|holder| holder.node == node);
+        self.consumers.expire(Instant::now(), is_busy);
+        Some(match self.look_from(&take.wish.held)? {
+            (from, false) => (from.max(self.consumers.cursor(take.by.node)), false),
+            redelivery => redelivery,
+        })
+    }
+
     /// From where on to look for messages for a node that has those, and whether they have come back.
     /// None if others have too many.
-    pub(crate) fn look_from(&mut self, held: &[MessageNumber]) -> Option<(MessageNumber, bool)> {
+    fn look_from(&mut self, held: &[MessageNumber]) -> Option<(MessageNumber, bool)> {
         let end = self.end();
         if end != self.first.number {
             self.first = First::new(end, self.next, self.count);
@@ -244,6 +263,10 @@ impl Deck {
                 self.is_noteworthy |= !is_back;
                 continue;
             }
+            // Any node may take a redelivery: the assigned one has already failed to deliver it.
+            if !is_back && !self.consumers.is_assigned(take, &message) {
+                continue;
+            }
             if count == take.wish.room {
                 end = number;
                 break;
@@ -261,7 +284,7 @@ impl Deck {
             self.back
                 .retain(|number| *number >= end || held.binary_search(number).is_ok());
         } else {
-            self.next = self.next.max(end);
+            self.next = self.next.max(self.consumers.advance(take.by.node, end));
             self.done = self.done.split_off(&self.next);
         }
         dealt.finish(end)
@@ -272,7 +295,8 @@ impl Deck {
         let end = self.end();
         let is_news = self.is_noteworthy && end > self.noted;
         if is_news {
-            self.is_noteworthy = end < self.next;
+            // Consumers may be ahead of `next`.
+            self.is_noteworthy = end < self.next || !self.taken.is_empty() || !self.done.is_empty();
         }
         is_news.then_some(end)
     }
@@ -299,8 +323,11 @@ impl Deck {
 mod tests {
     use std::sync::Arc;
 
+    use quorate_model::affinity::{Affinity, RoutingKey};
     use quorate_model::ids::Timestamp;
-    use quorate_model::shard::{Found, GroupWish};
+    use quorate_model::retained::QoS;
+    use quorate_model::shard::{Content, Found, GroupWish};
+    use quorate_model::stable_hash::ClientMark;
 
     use super::*;
     use crate::shard::dealer::Dealer;
@@ -341,6 +368,7 @@ mod tests {
                 done: numbers(done),
                 held: numbers(held),
                 room,
+                affinity: None,
                 number: 0,
             },
         }
@@ -349,17 +377,25 @@ mod tests {
     /// The log has so many messages, each third of them older than the group.
     fn ask(deck: &mut Deck, take: &Take, end: u64) -> Vec<u64> {
         deck.hear(take, number(end));
-        let Some((from, is_back)) = deck.look_from(&take.wish.held) else {
+        let Some((from, is_back)) = deck.scan_start(take) else {
             return Vec::new();
         };
         let mut found = PortionWriter::default();
         for at in from.get()..end {
+            let content = Content {
+                qos: QoS::AtLeastOnce,
+                retain: false,
+                publisher: Some(ClientMark(at)),
+                expires: None,
+                properties: b"",
+                payload: b"",
+            };
             found.add(&Found {
                 number: number(at),
                 view: Revision::new(if at % 3 == 0 { 2 } else { 4 }),
                 time: Timestamp::default(),
                 topic: "t",
-                rest: b"",
+                rest: &content.to_bytes(),
             });
         }
         let dealt = deck.deal(&found.finish(number(end)), is_back, take);
@@ -485,5 +521,45 @@ mod tests {
         // From now on it is that node's.
         deck.count += OVERDUE;
         assert_eq!(ask(&mut deck, &take(3, &[], &[], 9), 2), [0; 0]);
+    }
+
+    fn keyed(node: u64, held: &[u64], done: &[u64]) -> Take {
+        let mut take = take(node, held, done, 99);
+        take.wish.affinity = Some(Affinity::Publisher);
+        take
+    }
+
+    /// A group with consumers 1 and 2, and the share of each among the first 40 messages.
+    fn partitioned() -> (Deck, [Vec<u64>; 2]) {
+        let mut deck = deck(2);
+        let nodes = [1, 2].map(NodeId::new);
+        let shares = nodes.map(|node| {
+            deck.hear(&keyed(node.get(), &[], &[]), FAR);
+            let wanted = (0..40_u64).filter(|at| !at.is_multiple_of(3));
+            wanted
+                .filter(|at| RoutingKey(*at).node(nodes) == Some(node))
+                .collect()
+        });
+        (deck, shares)
+    }
+
+    #[test]
+    fn affinity_reserves_messages_for_their_node() {
+        let (mut deck, [first, second]) = partitioned();
+        assert_eq!(ask(&mut deck, &keyed(1, &[], &[]), 40), first);
+        assert_eq!(ask(&mut deck, &keyed(1, &[], &first), 40), [0; 0]);
+        assert!(deck.end() <= number(second[0]));
+        assert_eq!(ask(&mut deck, &keyed(2, &[], &[]), 40), second);
+        deck.hear(&keyed(2, &[], &second), FAR);
+        assert_eq!(deck.news(), Some(number(40)));
+    }
+
+    #[test]
+    fn skipped_messages_are_reassigned_when_their_node_leaves() {
+        let (mut deck, [first, second]) = partitioned();
+        assert_eq!(ask(&mut deck, &keyed(1, &[], &[]), 40), first);
+        deck.hear(&take(2, &[], &[], 0), FAR);
+        let (done, held) = first.split_at(2);
+        assert_eq!(ask(&mut deck, &keyed(1, held, done), 40), second);
     }
 }

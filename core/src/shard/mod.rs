@@ -12,6 +12,7 @@
 //! The Raft log is where the messages are. A snapshot ends where nobody needs them any more,
 //! and the log is cut there.
 
+mod consumers;
 mod cutting;
 mod dealer;
 mod deck;

@@ -110,7 +110,7 @@ async fn deal<R: Runtime>(
         let may_deal = take.wish.dealer == term && take.wish.room > 0;
         let may_have = || members_of(control, &take.wish.group);
         let from = match may_deal && deck.is_open(shard.end(), may_have) {
-            true => deck.look_from(&take.wish.held),
+            true => deck.scan_start(take),
             false => None,
         };
         let is_again = from.is_some_and(|from| deck.is_again(from));

@@ -6,6 +6,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::affinity::Affinity;
 use crate::ids::{MessageNumber, Origin, Revision};
 use crate::shard::Portion;
 use crate::topic_filter::TopicFilter;
@@ -32,6 +33,9 @@ pub struct GroupWish {
     pub held: Vec<MessageNumber>,
     /// How many more there is room for.
     pub room: u32,
+    /// Restricts new messages to those whose key maps to this node. `None` if the strategy has no
+    /// affinity or the node has no connected member.
+    pub affinity: Option<Affinity>,
     /// Of the same node, a later question has a greater one.
     pub number: u64,
 }

@@ -12,6 +12,7 @@
 //! [`ClusterState`](crate::state::ClusterState).
 
 mod chunk;
+mod content;
 mod dealing;
 mod exchange;
 mod full_disk;
@@ -22,6 +23,7 @@ mod state;
 mod tests;
 
 pub use chunk::{ShardCheck, ShardImage};
+pub use content::Content;
 pub use dealing::{Dealt, GroupWish, Take};
 pub use exchange::{Found, LogAnswer, LogRead, LogRequest, Portion, PortionWriter};
 pub use full_disk::FullDisk;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate_model::stable_hash::ClientMark;
+
 use super::outbox::Outbox;
 use super::output::{Farewell, Output};
 use super::timers::{Timer, Timers};
@@ -135,6 +137,6 @@ impl Session {
     pub(super) fn take_will(&mut self, now: Moment) -> Option<Arc<Message>> {
         self.timers.stop(Timer::WillDelay);
         let will = self.will.take()?;
-        Some(Arc::new(will.publish(now, self.number)))
+        Some(Arc::new(will.publish(now, ClientMark::of(&self.client_id))))
     }
 }

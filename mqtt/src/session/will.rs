@@ -1,11 +1,12 @@
 //! What is published for a client that went without a goodbye.
 
 use quorate_model::retained;
+use quorate_model::stable_hash::ClientMark;
 use quorate_model::topic_name::TopicName;
 use quorate_model::will::Will as KeptWill;
 
 use crate::codec::write_properties;
-use crate::message::{Message, SessionNumber, Traits};
+use crate::message::{Message, Traits};
 use crate::moment::Moment;
 use crate::packet::LastWill;
 
@@ -78,7 +79,7 @@ impl Will {
     }
 
     /// The message as it is published at that moment.
-    pub(super) fn publish(&self, now: Moment, publisher: SessionNumber) -> Message {
+    pub(super) fn publish(&self, now: Moment, publisher: ClientMark) -> Message {
         let expires = self.expiry_s.map(|seconds| now.plus_seconds(seconds));
         let traits = Traits {
             expires: expires.unwrap_or(Moment::NEVER),

@@ -1,7 +1,10 @@
 //! What is published for a client that went without a goodbye, and when.
 
+use quorate_model::client_id::ClientId;
+use quorate_model::stable_hash::ClientMark;
+
 use super::harness::{Client, QOS, v3, v5, will};
-use crate::message::{Message, SessionNumber};
+use crate::message::Message;
 use crate::moment::Moment;
 use crate::packet::LastWill;
 use crate::reason::ReasonCode;
@@ -207,7 +210,8 @@ fn it_is_the_message_of_the_connect() {
             assert_eq!(message.payload(), b"gone");
             assert_eq!(message.traits().qos, qos);
             assert_eq!(message.traits().retain, retain);
-            assert_eq!(message.traits().publisher, Some(SessionNumber(7)));
+            let publisher = ClientMark::of(&ClientId::new("c").unwrap());
+            assert_eq!(message.traits().publisher, Some(publisher));
             assert_eq!(message.traits().expires, Moment::NEVER);
         }
     }

@@ -5,57 +5,28 @@
 //! properties | payload
 //! ```
 
-use std::hash::BuildHasher;
-
-use foldhash::fast::FixedState;
-use quorate_model::client_id::ClientId;
-use quorate_model::ids::Timestamp;
-use quorate_model::retained::QoS;
-use quorate_mqtt::message::Passing;
+use crate::ids::Timestamp;
+use crate::retained::QoS;
+use crate::stable_hash::ClientMark;
 
 const QOS: u8 = 0b0011;
 const RETAIN: u8 = 0b0100;
 const HAS_PUBLISHER: u8 = 0b1000;
 const EXPIRES: u8 = 0b1_0000;
 
-/// Tells a client from others, on every node in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ClientMark(pub(crate) u64);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Content<'a> {
-    pub(crate) qos: QoS,
-    pub(crate) retain: bool,
+pub struct Content<'a> {
+    pub qos: QoS,
+    pub retain: bool,
     /// None for what the broker publishes on somebody's behalf.
-    pub(crate) publisher: Option<ClientMark>,
-    pub(crate) expires: Option<Timestamp>,
-    pub(crate) properties: &'a [u8],
-    pub(crate) payload: &'a [u8],
-}
-
-impl ClientMark {
-    pub(crate) fn of(client: &ClientId) -> Self {
-        Self(FixedState::with_seed(0).hash_one(client.as_str()))
-    }
+    pub publisher: Option<ClientMark>,
+    pub expires: Option<Timestamp>,
+    pub properties: &'a [u8],
+    pub payload: &'a [u8],
 }
 
 impl<'a> Content<'a> {
-    pub(crate) fn of(
-        message: &Passing<'a>,
-        publisher: Option<ClientMark>,
-        expires: Option<Timestamp>,
-    ) -> Self {
-        Self {
-            qos: message.traits.qos,
-            retain: message.traits.retain,
-            publisher,
-            expires,
-            properties: message.properties,
-            payload: message.payload,
-        }
-    }
-
-    pub(crate) fn to_bytes(self) -> Vec<u8> {
+    pub fn to_bytes(self) -> Vec<u8> {
         let length = 24 + self.properties.len() + self.payload.len();
         let mut bytes = Vec::with_capacity(length);
         let mut marks = self.qos as u8;
@@ -81,7 +52,7 @@ impl<'a> Content<'a> {
     }
 
     /// None for what no broker has written.
-    pub(crate) fn read(bytes: &'a [u8]) -> Option<Self> {
+    pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let (marks, mut rest) = bytes.split_first()?;
         let qos = match marks & QOS {
             0 => QoS::AtMostOnce,

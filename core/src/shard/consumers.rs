@@ -1,0 +1,93 @@
+//! The nodes among which a group's messages are partitioned by key.
+//!
+//! Each node scans the shard with its own cursor and skips the other nodes' messages, so a slow
+//! node does not delay the rest. Any change of membership reassigns keys and resets all cursors.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_model::ids::{MessageNumber, NodeId};
+use quorate_model::shard::{Content, Found, Take};
+use tokio::time::Instant;
+
+/// An idle node loses its keys after this long without a poll. Spans several long polls.
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Empty if the group's strategy has no affinity.
+#[derive(Default)]
+pub(super) struct Consumers {
+    last_poll: BTreeMap<NodeId, Instant>,
+    /// All of a node's messages before its cursor have been dispatched.
+    cursors: BTreeMap<NodeId, MessageNumber>,
+}
+
+impl Consumers {
+    pub(super) fn refresh(&mut self, node: NodeId, now: Instant) {
+        if self.last_poll.insert(node, now).is_none() {
+            self.cursors.clear();
+        }
+    }
+
+    pub(super) fn remove(&mut self, node: NodeId) {
+        if self.last_poll.remove(&node).is_some() {
+            self.cursors.clear();
+        }
+    }
+
+    /// Removes nodes that stopped polling, except those still busy with earlier messages.
+    pub(super) fn expire(&mut self, now: Instant, is_busy: impl Fn(NodeId) -> bool) {
+        let before = self.last_poll.len();
+        self.last_poll
+            .retain(|node, polled| now < *polled + POLL_TIMEOUT || is_busy(*node));
+        if self.last_poll.len() < before {
+            self.cursors.clear();
+        }
+    }
+
+    pub(super) fn cursor(&self, node: NodeId) -> MessageNumber {
+        self.cursors.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Whether the polling node may have the message. A node that is not a consumer takes any.
+    pub(super) fn is_assigned(&self, take: &Take, message: &Found<'_>) -> bool {
+        let is_consumer = self.last_poll.contains_key(&take.by.node);
+        let Some(affinity) = take.wish.affinity.filter(|_| is_consumer) else {
+            return true;
+        };
+        let publisher = Content::read(message.rest).and_then(|content| content.publisher);
+        let key = affinity.key(take.wish.group.as_str(), message.topic, publisher);
+        key.node(self.last_poll.keys().copied()) == Some(take.by.node)
+    }
+
+    /// Records a scan up to `end`. Returns an offset before which every message is dispatched.
+    pub(super) fn advance(&mut self, node: NodeId, end: MessageNumber) -> MessageNumber {
+        if !self.last_poll.contains_key(&node) {
+            return end;
+        }
+        self.cursors.insert(node, end);
+        let cursors = self.last_poll.keys().map(|node| self.cursor(*node));
+        cursors.fold(end, MessageNumber::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_node_expires_unless_busy() {
+        let [active, silent] = [1, 2].map(NodeId::new);
+        let (start, end) = (MessageNumber::default(), MessageNumber::new(9));
+        let now = Instant::now();
+        let later = now + POLL_TIMEOUT;
+        let mut consumers = Consumers::default();
+        consumers.refresh(silent, now);
+        consumers.refresh(active, later);
+        consumers.expire(later, |_| true);
+        assert_eq!(consumers.advance(active, end), start);
+        assert_eq!(consumers.cursor(active), end);
+        consumers.expire(later, |_| false);
+        assert_eq!(consumers.cursor(active), start);
+        assert_eq!(consumers.advance(active, end), end);
+    }
+}

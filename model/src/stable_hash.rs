@@ -1,0 +1,41 @@
+//! The hash for values that are persisted or that nodes must agree on.
+//!
+//! The output of `std::hash::Hash` and foldhash may differ between platforms and releases, so
+//! they are for in-memory tables only. Changing a result here changes the disk and wire formats.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::client_id::ClientId;
+
+/// XXH3-64. Not cryptographic.
+pub fn stable_hash(seed: u64, bytes: &[u8]) -> u64 {
+    xxh3_64_with_seed(bytes, seed)
+}
+
+/// The stable hash of a client ID. Identifies a message's publisher and selects its log shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientMark(pub u64);
+
+impl ClientMark {
+    pub fn of(client: &ClientId) -> Self {
+        Self(stable_hash(0, client.as_str().as_bytes()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected values come from the C reference implementation.
+    #[test]
+    fn output_is_pinned() {
+        assert_eq!(stable_hash(0, b""), 0x2d06_8005_38d3_94c2);
+        assert_eq!(
+            stable_hash(1, b"sensors/17/temperature"),
+            0xee4d_37f7_ad66_c631
+        );
+        assert_eq!(stable_hash(2, &[7; 1000]), 0x68eb_9a9c_1797_d2d1);
+        let client = ClientId::new("client-1").unwrap();
+        assert_eq!(ClientMark::of(&client).0, 0x0b97_0b85_a12b_176e);
+    }
+}
