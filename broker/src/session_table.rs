@@ -80,6 +80,7 @@ pub(crate) struct SessionTable {
 }
 
 impl SessionTable {
+    #[allow(clippy::disallowed_methods, reason = "in-memory table")]
     pub(crate) fn new(hash_seed: u64) -> Self {
         Self {
             entries: Places::new(),

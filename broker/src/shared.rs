@@ -213,6 +213,7 @@ impl Shared {
     }
 
     /// Where the sessions of a client are: all of one client on one reactor.
+    #[allow(clippy::disallowed_methods, reason = "local to this process")]
     pub(crate) fn home_of(&self, client_id: &str) -> ReactorNumber {
         let hash = FixedState::with_seed(self.config.hash_seed).hash_one(client_id);
         // Other bits of it decide on the place in a reactor's own table.

@@ -248,4 +248,5 @@ pub enum Command {
     },
 }
 
+#[allow(clippy::disallowed_methods, reason = "compile-time check")]
 const _: () = assert!(size_of::<ArchivedCommand>() <= 32);

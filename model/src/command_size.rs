@@ -1,5 +1,10 @@
 //! How large a command will be once encoded.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "sizes batches before they are proposed; `apply` must not use it"
+)]
+
 use crate::ban::BanSubject;
 use crate::candidate::Candidate;
 use crate::command::Command;

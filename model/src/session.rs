@@ -22,6 +22,12 @@ pub(crate) const FOR_EVER_S: u32 = u32::MAX;
 /// How long a node has to leave a session in order whose client has come to another one.
 pub const LEAVE_MS: u64 = 192;
 
+// Sizes charged against replicated limits. They must be equal on all cores, so they are not derived
+// from the memory layout. Each is at least the encoded size.
+const POSITION_BYTES: usize = 48;
+const OFFSET_BYTES: usize = 8;
+const PACKET_ID_BYTES: usize = 2;
+
 /// How far a session is in one shard of the message log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Position {
@@ -146,7 +152,7 @@ pub(crate) struct KeptSubscription {
 impl Progress {
     pub(crate) fn bytes(&self) -> usize {
         let positions = self.positions.iter().map(Position::bytes);
-        positions.sum::<usize>() + size_of_val(self.taken.as_slice())
+        positions.sum::<usize>() + self.taken.len() * PACKET_ID_BYTES
     }
 
     fn hash(&self, hasher: &mut RowHasher) {
@@ -175,7 +181,7 @@ impl Position {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        size_of::<Self>() + size_of_val(self.received.as_slice())
+        POSITION_BYTES + self.received.len() * OFFSET_BYTES
     }
 
     fn hash(&self, hasher: &mut RowHasher) {
@@ -238,11 +244,11 @@ impl Entrance {
 
 impl KeptSession {
     /// What the row takes besides its texts, about.
-    const ROW_BYTES: usize = 192;
+    pub(crate) const ROW_BYTES: usize = 192;
 
     pub(crate) fn weight(&self, client: &ClientId) -> usize {
         let user = self.user.as_ref().map_or(0, |user| user.len());
-        let progress = self.positions.bytes() + size_of_val(&*self.taken);
+        let progress = self.positions.bytes() + self.taken.len() * PACKET_ID_BYTES;
         Self::ROW_BYTES + client.as_str().len() + user + progress
     }
 

@@ -14,6 +14,7 @@ pub(super) struct Hashing {
 }
 
 impl Hashing {
+    #[allow(clippy::disallowed_methods, reason = "in-memory table")]
     pub(super) fn new(seed: u64) -> Self {
         Self {
             state: FixedState::with_seed(seed),

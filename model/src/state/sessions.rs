@@ -56,7 +56,7 @@ impl Execution<'_> {
         {
             return Ok(Reply::Awaited);
         }
-        let weight = size_of::<KeptSession>() + client.as_str().len() + wish.bytes();
+        let weight = KeptSession::ROW_BYTES + client.as_str().len() + wish.bytes();
         if kept.is_none() && !self.core.sessions.has_room_for(weight) {
             return Err(too_large(Bound::Sessions, MAX_SESSION_BYTES));
         }
