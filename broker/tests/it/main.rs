@@ -11,6 +11,7 @@ mod conformance;
 mod kept_sessions;
 mod neighbours;
 mod operator;
+mod packet_order;
 mod passwords;
 mod quic;
 mod reactors;

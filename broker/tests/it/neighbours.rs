@@ -153,6 +153,9 @@ fn a_node_whose_tenure_is_over_grants_no_subscription_and_hears_its_clients() {
     plane.hold_back();
     let options = SubscriptionOptions::of_qos(QoS::AtMostOnce);
     second.ask_for(1, &[("t", options)]);
+    second.expect_silence();
+    plane.decide_all();
+    assert!(matches!(second.receive().packet(), Packet::SubAck(_)));
     let mut publish = message("t", QoS::ExactlyOnce, b"parked");
     publish.packet_id = Some(id(2));
     second.send(&Packet::Publish(publish));
@@ -165,8 +168,6 @@ fn a_node_whose_tenure_is_over_grants_no_subscription_and_hears_its_clients() {
     assert!(matches!(second.receive().packet(), Packet::PingResp));
     second.expect_silence();
     first.expect_message("t", b"at once");
-    plane.decide_all();
-    assert!(matches!(second.receive().packet(), Packet::SubAck(_)));
     first.expect_silence();
     neighbours.serve(Tenure::Lasting);
     first.take_message("t", b"parked");

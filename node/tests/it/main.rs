@@ -21,6 +21,7 @@ mod fleet;
 mod hostile;
 mod malice;
 mod own_pki;
+mod packet_order;
 mod quic_listener;
 mod refusals;
 mod rotation;

@@ -187,17 +187,17 @@ fn frames_and_packets_have_borders_of_their_own() {
                     }
                 }
                 let mut bytes = receive_bytes(&mut stream, 2);
-                // The SUBACK waits for the cluster, so it may come last.
+                // The PINGRESP may overtake the SUBACK and the message behind it.
                 let has = |bytes: &[u8], part: &[u8]| {
                     bytes.windows(part.len()).any(|window| window == part)
                 };
                 let suback = if version.is_5() { 4 } else { 3 };
-                while !has(&bytes, &[0xd0, 0]) || !has(&bytes, &[0x90, suback, 0, 1]) {
+                while !has(&bytes, &[0xd0, 0]) || !has(&bytes, b"payload") {
                     bytes.extend(receive_bytes(&mut stream, 1));
                     assert!(bytes.len() < 200);
                 }
                 assert_eq!(bytes[0], 0x20);
-                assert!(has(&bytes, b"payload"), "{bytes:?}");
+                assert!(has(&bytes, &[0x90, suback, 0, 1]), "{bytes:?}");
             }
         }
     }

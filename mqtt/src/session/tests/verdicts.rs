@@ -20,9 +20,9 @@ fn verdicts_may_come_in_any_order() {
     client.publish("a", 1, 1);
     client.publish("a", 2, 2);
     client.publish("a", 1, 3);
-    assert_eq!(client.accept(3), "PUBACK #3");
-    assert_eq!(client.accept(2), "PUBREC #2");
-    assert_eq!(client.accept(1), "PUBACK #1");
+    assert_eq!(client.accept(3), "");
+    assert_eq!(client.accept(2), "");
+    assert_eq!(client.accept(1), "PUBACK #1; PUBREC #2; PUBACK #3");
 }
 
 #[test]

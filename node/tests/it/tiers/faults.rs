@@ -254,14 +254,16 @@ pub(crate) fn most_cores_die(tiers: &mut Tiers) {
         let mut publish = message("held", QoS::AtLeastOnce, b"!");
         publish.packet_id = Some(id(1));
         held.send(&Packet::Publish(publish));
-        let options = SubscriptionOptions::of_qos(QoS::AtLeastOnce);
-        held.ask_for(2, &[("later", options)]);
         held.expect_silence();
         let mut newcomer = Client::open(tiers.address(0), Version::V5);
         newcomer.send(&Packet::Connect(Connect::new(Version::V5, "newcomer")));
         newcomer.expect_refusal(ReasonCode::ServerUnavailable);
         held.publish(&message("talk", QoS::AtMostOnce, b"still"));
         hears.expect_message("talk", b"still");
+        // Sent last, because a pending SUBSCRIBE delays the client's later publishes.
+        let options = SubscriptionOptions::of_qos(QoS::AtLeastOnce);
+        held.ask_for(2, &[("later", options)]);
+        held.expect_silence();
         for victim in victims {
             tiers.cores.nodes[victim].start();
         }

@@ -1,0 +1,307 @@
+//! A client's packets take effect in the order it sent them.
+
+use std::net::Shutdown;
+use std::thread;
+use std::time::Duration;
+
+use quinn::TransportConfig;
+use quorate_broker::{Carrier, TlsVersion};
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{
+    Connect, Disconnect, LastWill, Packet, Publish, PublishProperties, SubscriptionOptions,
+};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use crate::support::{Authority, Client, QuicClient, TestBroker, Way, id, listener, message};
+
+/// A single reactor, so that a ping round trip shows that nothing else is in transit.
+fn broker_on(carrier: Carrier) -> TestBroker {
+    let broker = TestBroker::configured(|config| {
+        config.threads = 1;
+        config.listeners.push(listener(carrier));
+    });
+    broker.plane.keep_messages();
+    broker
+}
+
+fn broker() -> TestBroker {
+    broker_on(Carrier::TCP)
+}
+
+fn requester(is_persistent: bool) -> Connect<'static> {
+    let mut connect = Connect::new(Version::V5, "requester");
+    connect.clean_start = !is_persistent;
+    connect.session_expiry_s = is_persistent.then_some(60);
+    connect.will = Some(LastWill {
+        topic: "request",
+        payload: b"will",
+        qos: QoS::AtMostOnce,
+        retain: false,
+        delay_s: 0,
+        properties: PublishProperties::default(),
+    });
+    connect
+}
+
+fn responder(broker: &TestBroker) -> Client {
+    let mut client = broker.client(Version::V5, "responder");
+    client.subscribe_to("request", QoS::AtMostOnce);
+    client
+}
+
+fn send_subscribe(client: &mut Client, filter: &str) {
+    client.ask_for(
+        9,
+        &[(filter, SubscriptionOptions::of_qos(QoS::AtLeastOnce))],
+    );
+}
+
+fn send_request(client: &mut Client, qos: QoS) {
+    send_subscribe(client, "reply");
+    client.send(&Packet::Publish(message("request", qos, b"question")));
+}
+
+fn send_disconnect(client: &mut Client) {
+    client.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+}
+
+fn expect_suback(client: &mut Client) {
+    assert!(matches!(client.receive().packet(), Packet::SubAck(_)));
+}
+
+fn expect_puback(client: &mut Client, number: u16) {
+    match client.receive().packet() {
+        Packet::PubAck(ack) => assert_eq!(ack.packet_id, id(number)),
+        other => panic!("{other:?} instead of a PUBACK"),
+    }
+}
+
+/// Sends a request while commits are paused and checks that it waits, but PINGREQ does not.
+fn block_request(broker: &TestBroker, client: &mut Client, qos: QoS) -> Client {
+    let mut responder = responder(broker);
+    broker.plane.hold_back();
+    send_request(client, qos);
+    client.expect_silence();
+    responder.expect_silence();
+    responder
+}
+
+#[test]
+fn publish_waits_for_earlier_subscribe() {
+    for is_persistent in [false, true] {
+        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+            let broker = broker();
+            let mut client = broker.connect(&requester(is_persistent));
+            let mut responder = block_request(&broker, &mut client, qos);
+            broker.plane.decide_all();
+            expect_suback(&mut client);
+            responder.expect_message("request", b"question");
+        }
+    }
+}
+
+#[test]
+fn publish_waits_for_earlier_unsubscribe() {
+    let broker = broker();
+    let mut client = broker.connect(&requester(true));
+    client.subscribe_to("t", QoS::AtLeastOnce);
+    broker.plane.hold_back();
+    client.ask_to_unsubscribe(&["t"]);
+    client.send(&Packet::Publish(message("t", QoS::AtLeastOnce, b"x")));
+    client.expect_silence();
+    broker.plane.decide_all();
+    client.take_unsuback();
+    expect_puback(&mut client, 1);
+    assert_eq!(broker.plane.kept().1, 0, "the message was logged");
+}
+
+#[test]
+fn packets_pipelined_behind_connect_keep_their_order() {
+    let broker = broker();
+    let mut client = broker.socket(Version::V5);
+    broker.plane.hold_back();
+    client.send(&Packet::Connect(requester(false)));
+    send_subscribe(&mut client, "t");
+    client.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"first")));
+    client.ask_to_unsubscribe(&["t"]);
+    client.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"second")));
+    broker.plane.decide_all();
+    assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
+    expect_suback(&mut client);
+    client.expect_message("t", b"first");
+    client.take_unsuback();
+    client.expect_silence();
+}
+
+#[test]
+fn subscribe_sees_earlier_retained_publish_once() {
+    for is_persistent in [false, true] {
+        let broker = broker();
+        let mut client = broker.connect(&requester(is_persistent));
+        let mut other = broker.client(Version::V5, "other");
+        broker.plane.hold_back();
+        client.send(&Packet::Publish(Publish {
+            retain: true,
+            ..message("t", QoS::AtLeastOnce, b"state")
+        }));
+        send_subscribe(&mut client, "t");
+        client.expect_silence();
+        broker.plane.decide_all();
+        expect_puback(&mut client, 1);
+        expect_suback(&mut client);
+        assert!(client.take_message("t", b"state").publish().retain);
+        other.publish(&message("t", QoS::AtLeastOnce, b"next"));
+        client.take_message("t", b"next");
+    }
+}
+
+#[test]
+fn subscribe_burst_is_pipelined() {
+    let broker = broker();
+    let mut client = broker.connect(&requester(false));
+    let _responder = block_request(&broker, &mut client, QoS::AtMostOnce);
+    for number in 0..100 {
+        send_subscribe(&mut client, &format!("t/{number}"));
+    }
+    client.expect_silence();
+    let before = broker.plane.proposals();
+    broker.plane.decide_all();
+    for _ in 0..=100 {
+        expect_suback(&mut client);
+    }
+    assert_eq!(broker.plane.proposals(), before + 1);
+}
+
+/// Disconnects behind a waiting request, resumes the session and expects the reply.
+fn check_disconnect(broker: &TestBroker, mut client: Client) {
+    let mut responder = block_request(broker, &mut client, QoS::AtMostOnce);
+    send_disconnect(&mut client);
+    // The second proposal discards the will.
+    broker.plane.wait_for_undecided(2);
+    drop(client);
+    responder.expect_silence();
+    broker.plane.decide_all();
+    responder.expect_message("request", b"question");
+    responder.publish(&message("reply", QoS::AtLeastOnce, b"answer"));
+    let mut client = broker.connect(&requester(true));
+    client.take_message("reply", b"answer");
+    responder.expect_silence();
+}
+
+#[test]
+fn disconnect_keeps_waiting_publish_and_discards_will() {
+    let authority = Authority::make();
+    for (carrier, way) in Way::all(&authority) {
+        let broker = broker_on(carrier);
+        let mut client = Client::over(way.open(broker.broker().addresses()[1]), Version::V5);
+        client.connect(&requester(true));
+        check_disconnect(&broker, client);
+    }
+}
+
+#[test]
+fn disconnect_keeps_waiting_publish_over_quic() {
+    let authority = Authority::make();
+    let mut tls = authority.server();
+    tls.min_version = TlsVersion::V1_3;
+    let broker = broker_on(Carrier::Quic { tls });
+    let tls = authority.client_with(&[&rustls::version::TLS13], None, &["mqtt"]);
+    let address = broker.broker().addresses()[1];
+    let quic = QuicClient::open(address, &tls, TransportConfig::default()).unwrap();
+    check_disconnect(&broker, quic.connect(&requester(true)));
+}
+
+#[test]
+fn clean_session_disconnects_without_waiting_for_quorum() {
+    let broker = broker();
+    let mut client = broker.connect(&requester(false));
+    let mut responder = block_request(&broker, &mut client, QoS::AtMostOnce);
+    client.leave();
+    responder.expect_message("request", b"question");
+    broker.plane.decide_all();
+    let _client = broker.connect(&requester(false));
+    responder.expect_silence();
+}
+
+#[test]
+fn eof_delivers_waiting_publish_before_will() {
+    for is_persistent in [false, true] {
+        let broker = broker();
+        let mut client = broker.connect(&requester(is_persistent));
+        let mut other = broker.client(Version::V5, "other");
+        let mut responder = block_request(&broker, &mut client, QoS::AtMostOnce);
+        client
+            .socket
+            .as_ref()
+            .unwrap()
+            .shutdown(Shutdown::Both)
+            .unwrap();
+        other.expect_silence();
+        broker.plane.decide_all();
+        responder.expect_message("request", b"question");
+        responder.expect_message("request", b"will");
+    }
+}
+
+#[test]
+fn reconnect_flushes_packets_of_the_closed_connection() {
+    let broker = broker();
+    let mut client = broker.connect(&requester(true));
+    let mut responder = block_request(&broker, &mut client, QoS::AtMostOnce);
+    send_disconnect(&mut client);
+    broker.plane.wait_for_undecided(2);
+    let mut again = broker.socket(Version::V5);
+    again.send(&Packet::Connect(requester(true)));
+    responder.expect_message("request", b"question");
+    broker.plane.decide_all();
+    assert!(matches!(again.receive().packet(), Packet::ConnAck(_)));
+    responder.expect_silence();
+}
+
+#[test]
+fn full_backlog_loses_nothing_and_suspends_keep_alive() {
+    const MESSAGES: u16 = 1_500;
+    let broker = broker();
+    let mut responder = responder(&broker);
+    let mut client = broker.connect(&Connect {
+        keep_alive_s: 1,
+        ..requester(false)
+    });
+    broker.plane.hold_back();
+    send_subscribe(&mut client, "reply");
+    for number in 0..MESSAGES {
+        let payload = number.to_be_bytes();
+        client.send(&Packet::Publish(message(
+            "request",
+            QoS::AtMostOnce,
+            &payload,
+        )));
+    }
+    // Longer than the keep-alive timeout.
+    thread::sleep(Duration::from_secs(2));
+    responder.expect_silence();
+    broker.plane.decide_all();
+    expect_suback(&mut client);
+    for number in 0..MESSAGES {
+        responder.expect_message("request", &number.to_be_bytes());
+    }
+}
+
+#[test]
+fn puback_waits_for_earlier_puback() {
+    let broker = broker();
+    let mut client = broker.connect(&requester(false));
+    broker.plane.hold_back();
+    for number in [1, 2] {
+        client.send(&Packet::Publish(Publish {
+            retain: number == 1,
+            packet_id: Some(id(number)),
+            ..message("t", QoS::AtLeastOnce, b"x")
+        }));
+    }
+    client.expect_silence();
+    broker.plane.decide_all();
+    expect_puback(&mut client, 1);
+    expect_puback(&mut client, 2);
+}

@@ -1,0 +1,101 @@
+//! PUBACKs and PUBRECs leave in publish order, whatever the order of the verdicts.
+
+use std::num::NonZeroU16;
+
+use proptest::prelude::*;
+
+use super::harness::{publish, v3, v5};
+use crate::reason::ReasonCode;
+
+proptest! {
+    #[test]
+    fn acks_follow_publish_order(
+        levels in prop::collection::vec(1..3_usize, 8),
+        verdicts in Just((1..=8).collect::<Vec<u16>>()).prop_shuffle(),
+    ) {
+        for mut client in [v3().open(), v5().open()] {
+            let mut expected = Vec::new();
+            for (id, qos) in (1..).zip(&levels) {
+                client.publish("a", *qos, id);
+                let kind = if *qos == 1 { "PUBACK" } else { "PUBREC" };
+                expected.push(format!("{kind} #{id}"));
+            }
+            let sent = verdicts.iter().map(|id| client.accept(*id));
+            let sent: Vec<_> = sent.filter(|line| !line.is_empty()).collect();
+            prop_assert_eq!(sent.join("; "), expected.join("; "));
+        }
+    }
+}
+
+#[test]
+fn error_acks_keep_their_position() {
+    let mut client = v5().open();
+    client.publish("a", 1, 1);
+    client.publish("a", 2, 2);
+    assert_eq!(client.refuse(2, ReasonCode::QuotaExceeded), "");
+    let sent = client.publish_with(|packet| {
+        *packet = publish("a", 1, 3);
+        packet.properties.payload_is_text = Some(true);
+        packet.payload = b"\xff";
+    });
+    assert_eq!(sent, "");
+    assert_eq!(
+        client.accept(1),
+        "PUBACK #1; PUBREC #2 (quota exceeded); PUBACK #3 (payload format invalid)"
+    );
+}
+
+#[test]
+fn retransmissions_are_acked_in_the_order_of_the_new_connection() {
+    let mut client = v5().open();
+    client.publish("a", 2, 1);
+    client.publish("a", 2, 2);
+    assert_eq!(client.accept(2), "");
+    client.close();
+    client.reconnect();
+    client.publish("a", 1, 3);
+    assert_eq!(client.publish("a", 2, 1), "");
+    assert_eq!(client.publish("a", 2, 2), "");
+    assert_eq!(client.accept(1), "");
+    assert_eq!(client.accept(3), "PUBACK #3; PUBREC #1; PUBREC #2");
+}
+
+#[test]
+fn unsent_error_pubrec_does_not_cause_a_second_delivery() {
+    let mut client = v5().open();
+    client.publish("a", 1, 1);
+    client.publish("a", 2, 2);
+    assert_eq!(client.not_kept(2), "");
+    client.close();
+    client.reconnect();
+    assert_eq!(client.publish("a", 2, 2), "arrives again a q2 #2");
+}
+
+#[test]
+fn buffered_puback_counts_against_receive_maximum() {
+    let maximum = NonZeroU16::new(2).unwrap();
+    let mut client = v5()
+        .limits(|limits| limits.receive_maximum = maximum)
+        .open();
+    client.publish("a", 1, 1);
+    client.publish("a", 1, 2);
+    client.accept(2);
+    assert!(
+        client
+            .publish("a", 1, 3)
+            .contains("receive maximum exceeded")
+    );
+}
+
+#[test]
+fn order_survives_sequence_wraparound() {
+    let mut client = v5().open();
+    for _ in 0..=u16::MAX / 3 {
+        for id in 1..=3 {
+            client.publish("a", 1, id);
+        }
+        assert_eq!(client.accept(3), "");
+        assert_eq!(client.accept(1), "PUBACK #1");
+        assert_eq!(client.accept(2), "PUBACK #2; PUBACK #3");
+    }
+}
