@@ -23,6 +23,8 @@ pub(crate) enum Subject {
     Returning(SessionKey, u32),
     /// A connection that has sent faster than it may.
     Paced(ConnectionKey),
+    /// A connection whose client has gone while packets were still queued.
+    DeferredClose(ConnectionKey),
     /// A listener that has accepted faster than it may, by its place on the reactor.
     Listener(u16),
     /// A client whose session another node was to leave.

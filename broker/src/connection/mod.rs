@@ -3,6 +3,7 @@
 mod entrant;
 mod layers;
 mod output;
+mod sequencer;
 mod socket;
 
 use std::net::SocketAddr;
@@ -11,6 +12,7 @@ pub(crate) use entrant::{Authenticating, Entrant, Stage};
 pub(crate) use layers::{Layers, LayersPlan, Pace};
 pub(crate) use output::{ConnectionOutbox, Output, OutputPool, Written};
 use quorate_mqtt::moment::Moment;
+pub(crate) use sequencer::{BacklogBudget, Barriers, Sequencer};
 pub(crate) use socket::{Next, Socket};
 
 use crate::session_table::SessionKey;
@@ -53,8 +55,7 @@ pub(crate) struct Connection {
     /// Whether it waits until less is undecided, or on its way to others. Packets that have
     /// come may lie in its input.
     pub(crate) is_held: bool,
-    /// Of its packets that are kept aside until this node may serve again.
-    pub(crate) parked_bytes: u32,
+    pub(crate) sequencer: Sequencer,
     /// The client sends no more: what has been read to its end is over. The socket says
     /// so once, and perhaps together with the last bytes.
     pub(crate) is_half_closed: bool,

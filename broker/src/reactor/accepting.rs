@@ -10,7 +10,7 @@ use mio::{Interest, Token};
 use quorate_mqtt::moment::Moment;
 
 use super::Reactor;
-use crate::connection::{Connection, ConnectionKey, Phase, Socket};
+use crate::connection::{Connection, ConnectionKey, Phase, Sequencer, Socket};
 use crate::deadlines::Subject;
 use crate::mailbox::Newcomer;
 use crate::token_bucket::TokenBucket;
@@ -166,7 +166,7 @@ impl Reactor {
             is_dirty: false,
             may_read: false,
             is_held: false,
-            parked_bytes: 0,
+            sequencer: Sequencer::default(),
             is_half_closed: false,
         };
         match has_handshake {

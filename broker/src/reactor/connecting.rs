@@ -138,6 +138,10 @@ impl Reactor {
             let usual = std::mem::replace(&mut self.scratch.input, buffer);
             self.read(earlier);
             self.scratch.input = usual;
+            let connection = self.connection(earlier);
+            if connection.is_some_and(|it| it.sequencer.is_closed()) {
+                self.flush_backlog(earlier);
+            }
         }
     }
 
@@ -270,6 +274,7 @@ impl Reactor {
             return self.on_granted_for_nobody(client, &grant);
         };
         let epoch = grant.epoch;
+        self.flush_before_takeover(&client, |own| own < epoch);
         let version = entrant.opening.terms.version;
         let present = self.sessions.find(&client);
         let is_overtaken = present.is_some_and(|session| self.sessions[session].epoch > epoch);

@@ -171,6 +171,7 @@ impl Reactor {
             let output = self.handle(publisher.session, input);
             self.on_output(publisher.session, output);
             self.leave_when_decided(publisher.session);
+            self.wake_backlog_if_acked(publisher.session);
         }
     }
 }

@@ -40,6 +40,8 @@ impl Reactor {
             layers.close();
         }
         self.forget_unfinished(key);
+        let sequencer = &mut self.connections[key.place].sequencer;
+        sequencer.clear(&mut self.backlog_budget);
         if has_last_words {
             self.mark_dirty(key);
             self.deadlines.add(until, Subject::Connection(key));
@@ -54,6 +56,9 @@ impl Reactor {
 
     /// The socket is gone.
     pub(super) fn lose(&mut self, key: ConnectionKey) {
+        if self.defer_close(key) {
+            return;
+        }
         let Some(connection) = self.connection(key) else {
             return;
         };
@@ -69,6 +74,7 @@ impl Reactor {
             return;
         }
         let mut connection = self.connections.remove(key.place);
+        connection.sequencer.clear(&mut self.backlog_budget);
         // Closing the socket does it too, where nothing else holds it.
         let _ = self.poll.registry().deregister(&mut connection.socket);
         self.forget_unfinished(key);
@@ -104,7 +110,7 @@ impl Reactor {
         let number = self.sessions.number(session);
         let connection = self.sessions[session].connection;
         let connection = connection.and_then(|key| self.connection(key));
-        if let Some(connection) = connection.filter(|connection| connection.is_held) {
+        if let Some(connection) = connection.filter(|it| it.is_held || it.sequencer.is_closed()) {
             // Whatever it says, nobody listens.
             let key = connection.key;
             self.on_sign_of_life(key);
@@ -143,6 +149,7 @@ impl Reactor {
                     Subject::Laggards => self.note_laggards(),
                     Subject::Groups => self.on_groups_deadline(),
                     Subject::Paced(key) => self.on_pace(key),
+                    Subject::DeferredClose(key) => self.flush_backlog(key),
                     Subject::Listener(listener) => {
                         self.on_listener_deadline(usize::from(listener));
                     }
@@ -217,6 +224,11 @@ impl Reactor {
             server_reference: shared.config.server_reference.as_deref(),
             ..Farewell::new(reason)
         };
+        for session in self.sessions.keys() {
+            if let Some(key) = self.sessions.get(session).and_then(|it| it.connection) {
+                self.flush_backlog(key);
+            }
+        }
         for session in self.sessions.keys() {
             if self.sessions[session].connection.is_some() {
                 let output = self.handle(session, Input::Disconnect(farewell));

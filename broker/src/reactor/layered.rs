@@ -114,7 +114,10 @@ impl Reactor {
         let is_held = is_waiting || layers.holds_packets();
         if !is_held && let Some(end) = layers.end() {
             tracing::debug!(%peer, %end, "the connection ends");
-            return self.leave(key);
+            if !self.defer_close(key) {
+                self.leave(key);
+            }
+            return;
         }
         if let Some(until) = wait {
             self.deadlines.add(until, Subject::Paced(key));

@@ -56,14 +56,20 @@ impl Reactor {
                 client,
                 epoch,
                 done: _done,
-            } => self.on_taken(client, epoch),
+            } => {
+                self.flush_before_takeover(&client, |own| own < epoch);
+                self.on_taken(client, epoch);
+            }
             Mail::WillDue {
                 client,
                 epoch,
                 will,
             } => self.on_offered(client, epoch, &will),
             Mail::Kicked { client, epoch } => self.on_kicked(&client, epoch),
-            Mail::Wanted { client, epoch } => self.on_wanted(&client, epoch),
+            Mail::Wanted { client, epoch } => {
+                self.flush_before_takeover(&client, |own| own <= epoch);
+                self.on_wanted(&client, epoch);
+            }
             Mail::Left(client) => self.on_left(&client),
             Mail::Describe {
                 client,

@@ -13,6 +13,7 @@
 mod accepting;
 mod announcing;
 mod authenticating;
+mod backlog;
 mod banning;
 mod clock;
 mod coming_back;
@@ -81,7 +82,9 @@ pub(crate) use unsubscribing::Unsubscription;
 use wills::Belated;
 pub(crate) use wills::DueWill;
 
-use crate::connection::{Connection, ConnectionKey, ConnectionOutbox, OutputPool, Phase};
+use crate::connection::{
+    BacklogBudget, Connection, ConnectionKey, ConnectionOutbox, OutputPool, Phase,
+};
 use crate::deadlines::Deadlines;
 use crate::metrics::Tally;
 use crate::neighbours::ACT;
@@ -148,6 +151,9 @@ pub(crate) struct Reactor {
     ready: Vec<ConnectionKey>,
     /// Those that are not read because too much is undecided, or on its way to others.
     held: Vec<ConnectionKey>,
+    /// Connections whose queued packets may be able to proceed.
+    woken_backlogs: Vec<ConnectionKey>,
+    backlog_budget: BacklogBudget,
     /// Something was asked of the cluster since this was last looked at.
     has_asked: Cell<bool>,
     /// Those whose place is on another reactor.
@@ -219,6 +225,8 @@ impl Reactor {
             has_heavy_output: false,
             ready: Vec::new(),
             held: Vec::new(),
+            woken_backlogs: Vec::new(),
+            backlog_budget: BacklogBudget::default(),
             has_asked: Cell::new(false),
             departing: Vec::new(),
             replaying: VecDeque::new(),
@@ -275,6 +283,7 @@ impl Reactor {
         }
         self.on_deadlines();
         self.continue_scheduled_replays();
+        self.drain_woken_backlogs();
         self.end_overflowed();
         self.note_urgent();
         self.shared.propose();

@@ -150,7 +150,7 @@ impl Reactor {
 
     /// Whether nothing more should be read from it, because too much waits already. Who is in
     /// may go on until it asks for something: the cluster may be long in deciding.
-    fn has_enough_of(&mut self, key: ConnectionKey) -> bool {
+    pub(super) fn has_enough_of(&mut self, key: ConnectionKey) -> bool {
         self.outgoing.is_crowded
             || (self.shared.proposals.is_full()
                 && self
@@ -159,7 +159,7 @@ impl Reactor {
     }
 
     /// Nothing more is taken from the client until there is room for what comes of it.
-    fn hold(&mut self, key: ConnectionKey) {
+    pub(super) fn hold(&mut self, key: ConnectionKey) {
         if self.begin_to_hold(key) {
             self.held.push(key);
         }
@@ -183,6 +183,7 @@ impl Reactor {
         for key in held {
             if let Some(connection) = self.connection(key) {
                 connection.is_held = false;
+                self.wake_backlog(key);
                 self.resume(key);
             }
         }
@@ -217,6 +218,7 @@ impl Reactor {
                 phase if phase.is_waiting() => return at,
                 _ if connection.is_held => return at,
                 Phase::Leaving { .. } => return bytes.len(),
+                Phase::Live(_) if connection.sequencer.is_closed() => return bytes.len(),
                 Phase::Live(_) => {}
                 _ => limit = limit.min(MAX_CONNECT_BYTES),
             }
@@ -228,24 +230,20 @@ impl Reactor {
             match frame::split(&bytes[at..], limit) {
                 // It is read again where it belongs.
                 Ok(Split::Whole { frame, .. }) if self.departs(key, frame) => return at,
-                Ok(Split::Whole {
-                    frame,
-                    bytes: length,
-                }) if self.is_fenced && self.has_to_wait(key, frame) => {
-                    if !self.park(key, &bytes[at..at + length]) {
+                Ok(Split::Whole { frame, bytes }) => {
+                    if !self.must_wait(key, frame) {
+                        self.take_frame(key, frame);
+                    } else if !self.enqueue_packet(key, frame) {
                         return at;
                     }
-                    at += length;
-                }
-                Ok(Split::Whole { frame, bytes }) => {
                     at += bytes;
-                    self.has_asked.set(false);
-                    self.on_frame(key, frame);
-                    if self.has_asked.take() && self.shared.proposals.is_full() {
-                        self.hold(key);
-                    }
                 }
                 Ok(Split::Partial { .. }) => return at,
+                // The valid packets before it take effect first.
+                Err(_) if self.connections[key.place].sequencer.has_backlog() => {
+                    self.stall(key);
+                    return at;
+                }
                 Err(error) => {
                     self.refuse_bytes(key, error);
                     return bytes.len();
@@ -255,8 +253,18 @@ impl Reactor {
         at
     }
 
+    /// Handles a packet, and applies backpressure if it filled the proposal queue.
     #[inline]
-    pub(super) fn on_frame(&mut self, key: ConnectionKey, frame: Frame<'_>) {
+    pub(super) fn take_frame(&mut self, key: ConnectionKey, frame: Frame<'_>) {
+        self.has_asked.set(false);
+        self.on_frame(key, frame);
+        if self.has_asked.take() && self.shared.proposals.is_full() {
+            self.hold(key);
+        }
+    }
+
+    #[inline]
+    fn on_frame(&mut self, key: ConnectionKey, frame: Frame<'_>) {
         let Some(connection) = self.connection(key) else {
             return;
         };

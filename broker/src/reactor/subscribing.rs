@@ -33,6 +33,7 @@ impl Reactor {
             return;
         };
         let number = entry.session.number();
+        self.begin_subscription_change(connection);
         let pending = self.subscribes.vacant();
         let mut filters = Vec::new();
         let mut undecided = 0;
@@ -102,7 +103,8 @@ impl Reactor {
             subscription_id,
             options,
             logged_since: match is_logged {
-                true => self.known_revision(),
+                // The earliest revision it can commit at; excludes messages published before it.
+                true => self.known_revision().next(),
                 false => Subscriber::LIVE,
             },
         };
@@ -288,6 +290,7 @@ impl Reactor {
 
     fn answer_subscribe(&mut self, subscribe: u32) {
         let pending = self.subscribes.remove(subscribe);
+        self.end_subscription_change(pending.connection);
         let entry = self.sessions.get(pending.session);
         let is_there = entry.is_some_and(|entry| {
             entry.session.number() == pending.number && entry.connection == Some(pending.connection)

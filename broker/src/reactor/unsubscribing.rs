@@ -33,6 +33,7 @@ impl Reactor {
         self.hand_out_returned(session);
         let entry = &self.sessions[session];
         let (number, is_kept) = (entry.session.number(), entry.kept.is_some());
+        self.begin_subscription_change(connection);
         let pending = self.unsubscribes.vacant();
         let (mut codes, mut undecided) = (Vec::new(), 0);
         for filter in unsubscribe.filters.iter() {
@@ -117,6 +118,7 @@ impl Reactor {
 
     fn answer_unsubscribe(&mut self, unsubscribe: u32) {
         let pending = self.unsubscribes.remove(unsubscribe);
+        self.end_subscription_change(pending.connection);
         let entry = self.sessions.get(pending.session);
         let is_there = entry.is_some_and(|entry| {
             entry.session.number() == pending.number && entry.connection == Some(pending.connection)

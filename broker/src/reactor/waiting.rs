@@ -12,7 +12,7 @@ const LONGEST_MS: u64 = 1_000;
 impl Reactor {
     /// None for as long as nothing happens.
     pub(super) fn patience(&self) -> Option<Duration> {
-        if !self.ready.is_empty() || !self.replaying.is_empty() {
+        if !self.ready.is_empty() || !self.replaying.is_empty() || !self.woken_backlogs.is_empty() {
             return Some(Duration::ZERO);
         }
         let next = self.deadlines.next().map(|next| {

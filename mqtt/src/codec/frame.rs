@@ -20,6 +20,19 @@ impl Frame<'_> {
         self.first >> 4 == 3
     }
 
+    /// SUBSCRIBE or UNSUBSCRIBE.
+    pub const fn is_subscription_change(self) -> bool {
+        matches!(self.first >> 4, 8 | 10)
+    }
+
+    pub const fn is_ping(self) -> bool {
+        self.first >> 4 == 12
+    }
+
+    pub const fn is_disconnect(self) -> bool {
+        self.first >> 4 == 14
+    }
+
     /// PUBACK, PUBREC or PUBCOMP: a client has taken something.
     pub const fn is_acknowledgement(self) -> bool {
         matches!(self.first >> 4, 4 | 5 | 7)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_model::stable_hash::ClientMark;
 
+use super::ack_order::AckWindow;
 use super::outbox::Outbox;
 use super::output::{Farewell, Output};
 use super::timers::{Timer, Timers};
@@ -79,6 +80,7 @@ impl Session {
     pub(super) fn on_closed(&mut self, now: Moment) -> Output<'static> {
         assert!(self.is_attached(), "there is no connection to be closed");
         self.undecided = 0;
+        self.acks = AckWindow::default();
         if let Some(inbound) = &mut self.inbound {
             inbound.disconnect();
         }

@@ -11,10 +11,12 @@ use std::sync::Arc;
 use quorate_model::retained::QoS;
 use quorate_model::topic_filter::TopicFilter;
 
+use super::ack_order::{Ack, AckSlot};
 use super::inbound::{Fate, Release};
 use super::outbox::Outbox;
 use super::output::{Accepted, Arrival, Output, Ticket};
 use super::{Context, Phase, Session};
+use crate::limits::Limits;
 use crate::packet::{Acknowledgement, Auth, Disconnect, Packet, Publish, Subscribe, Unsubscribe};
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
@@ -148,17 +150,22 @@ impl Session {
         let Some(packet_id) = publish.packet_id else {
             return self.arrival(publish, aliased_topic, None, false, outbox);
         };
+        if self.acks.is_full() {
+            let why = "more unacknowledged publishes than packet identifiers";
+            return self.refuse(ReasonCode::ReceiveMaximumExceeded, why, outbox);
+        }
+        let mut ticket = self.ticket(packet_id, publish.qos);
         if publish.qos == QoS::ExactlyOnce
-            && let Some(fate) = self.inbound().repeat(packet_id)
+            && let Some(inbound) = &mut self.inbound
+            && let Some(fate) = inbound.repeat(packet_id, &mut self.acks)
         {
             match fate {
                 Fate::Undecided => {}
                 Fate::Decided => {
-                    let received = Acknowledgement::new(packet_id, ReasonCode::Success);
-                    outbox.send(&Packet::PubRec(received));
+                    let slot = self.acks.reserve();
+                    self.answer(ticket, slot, ReasonCode::Success, outbox);
                 }
                 Fate::HandedOut | Fate::Elsewhere => {
-                    let ticket = self.ticket(packet_id, QoS::ExactlyOnce);
                     return self.arrival(publish, aliased_topic, Some(ticket), true, outbox);
                 }
             }
@@ -168,15 +175,16 @@ impl Session {
             let why = "more messages are under way than the receive maximum";
             return self.refuse(ReasonCode::ReceiveMaximumExceeded, why, outbox);
         }
-        let ticket = self.ticket(packet_id, publish.qos);
+        let slot = self.acks.reserve();
+        self.undecided += u16::from(publish.qos != QoS::ExactlyOnce);
         if let Some(reason) = refused_payload(&publish) {
             // The connection goes on: the message was understood, only not taken.
-            self.answer(ticket, reason, outbox);
+            self.answer(ticket, slot, reason, outbox);
             return Output::Nothing;
         }
         match publish.qos {
-            QoS::ExactlyOnce => self.inbound().take(packet_id),
-            QoS::AtMostOnce | QoS::AtLeastOnce => self.undecided += 1,
+            QoS::ExactlyOnce => self.inbound().take(packet_id, slot),
+            QoS::AtMostOnce | QoS::AtLeastOnce => ticket.slot = Some(slot),
         }
         self.arrival(publish, aliased_topic, Some(ticket), false, outbox)
     }
@@ -186,6 +194,7 @@ impl Session {
             packet_id,
             qos,
             connection: self.connection,
+            slot: None,
         }
     }
 
@@ -224,16 +233,19 @@ impl Session {
         verdict: Result<Accepted, ReasonCode>,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
-        let is_awaited = match ticket.qos {
+        let slot = match ticket.qos {
             QoS::ExactlyOnce => {
                 let inbound = self.inbound.as_mut();
-                inbound.is_some_and(|inbound| inbound.decide(ticket.packet_id, verdict.is_ok()))
+                inbound.and_then(|inbound| inbound.decide(ticket.packet_id, verdict.is_ok()))
             }
-            QoS::AtMostOnce | QoS::AtLeastOnce => self.decide(ticket),
+            // After a reconnect the client retransmits, which yields a new ticket.
+            QoS::AtMostOnce | QoS::AtLeastOnce => {
+                ticket.slot.filter(|_| ticket.connection == self.connection)
+            }
         };
-        if !is_awaited || self.phase != Phase::Attached {
+        let Some(slot) = slot.filter(|_| self.phase == Phase::Attached) else {
             return Output::Nothing;
-        }
+        };
         let reason = match verdict {
             Ok(Accepted { is_matched: true }) => ReasonCode::Success,
             Ok(Accepted { is_matched: false }) => ReasonCode::NoMatchingSubscribers,
@@ -241,10 +253,9 @@ impl Session {
             // well, or it would try for ever; any other may try again.
             Err(ReasonCode::NotAuthorized) if !self.terms.version.is_5() => ReasonCode::Success,
             Err(reason) if !self.terms.version.is_5() => return self.become_closing(reason),
-            Err(reason) if OF_REFUSED_MESSAGES.contains(&reason) => reason,
-            Err(_) => ReasonCode::ImplementationSpecificError,
+            Err(reason) => refusal_code(reason),
         };
-        self.answer(ticket, reason, outbox);
+        self.answer(ticket, slot, reason, outbox);
         Output::Nothing
     }
 
@@ -255,39 +266,59 @@ impl Session {
         reason: ReasonCode,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
-        if ticket.qos == QoS::ExactlyOnce
+        if ticket.qos != QoS::ExactlyOnce {
+            return self.on_verdict(ticket, Err(reason), outbox);
+        }
+        let inbound = self.inbound.as_mut();
+        let slot = inbound.and_then(|inbound| inbound.note_handed_out(ticket.packet_id));
+        let Some(slot) = slot.filter(|_| self.phase == Phase::Attached) else {
+            return Output::Nothing;
+        };
+        if !self.terms.version.is_5() {
+            return self.become_closing(reason);
+        }
+        self.answer(ticket, slot, refusal_code(reason), outbox);
+        Output::Nothing
+    }
+
+    /// Sends the ack and those that waited for it, or buffers it behind an earlier publish.
+    fn answer(
+        &mut self,
+        ticket: Ticket,
+        slot: AckSlot,
+        reason: ReasonCode,
+        outbox: &mut impl Outbox,
+    ) {
+        let ack = Ack {
+            packet_id: ticket.packet_id,
+            qos: ticket.qos,
+            reason,
+        };
+        let offset = self.acks.offset(slot);
+        if offset > 0 {
+            return self.inbound().early_acks.insert(offset, ack);
+        }
+        let mut next = Some(ack);
+        while let Some(ack) = next {
+            self.send_ack(ack, outbox);
+            self.acks.advance();
+            let inbound = self.inbound.as_mut();
+            next = inbound.and_then(|inbound| inbound.early_acks.advance());
+        }
+    }
+
+    fn send_ack(&mut self, ack: Ack, outbox: &mut impl Outbox) {
+        let acknowledgement = Acknowledgement::new(ack.packet_id, ack.reason);
+        if ack.qos != QoS::ExactlyOnce {
+            self.undecided -= 1;
+            return outbox.send(&Packet::PubAck(acknowledgement));
+        }
+        if ack.reason.is_error()
             && let Some(inbound) = &mut self.inbound
         {
-            let is_awaited = self.phase == Phase::Attached && inbound.awaits(ticket.packet_id);
-            let can_be_told = is_awaited && self.terms.version.is_5();
-            if !can_be_told {
-                inbound.note_handed_out(ticket.packet_id);
-                return match is_awaited {
-                    true => self.become_closing(reason),
-                    false => Output::Nothing,
-                };
-            }
+            inbound.on_refusal_sent(ack.packet_id);
         }
-        self.on_verdict(ticket, Err(reason), outbox)
-    }
-
-    /// Says whether the client waits for the answer. After its connection has ended it
-    /// sends the message again, or has forgotten it.
-    fn decide(&mut self, ticket: Ticket) -> bool {
-        if self.phase == Phase::Detached || ticket.connection != self.connection {
-            return false;
-        }
-        assert!(self.undecided > 0, "a verdict that nobody waits for");
-        self.undecided -= 1;
-        true
-    }
-
-    fn answer(&mut self, ticket: Ticket, reason: ReasonCode, outbox: &mut impl Outbox) {
-        let acknowledgement = Acknowledgement::new(ticket.packet_id, reason);
-        outbox.send(&match ticket.qos {
-            QoS::ExactlyOnce => Packet::PubRec(acknowledgement),
-            QoS::AtMostOnce | QoS::AtLeastOnce => Packet::PubAck(acknowledgement),
-        });
+        outbox.send(&Packet::PubRec(acknowledgement));
     }
 
     /// Says whether the cluster has to know of it before it is answered.
@@ -407,23 +438,45 @@ impl Session {
         disconnect: &Disconnect<'_>,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
-        if OF_SERVERS.contains(&disconnect.reason) || disconnect.server_reference.is_some() {
-            let why = "a DISCONNECT that only servers send";
-            return self.refuse(ReasonCode::ProtocolError, why, outbox);
-        }
-        if let Some(seconds) = disconnect.session_expiry_s {
-            // Capped first: where no session is kept, the client may not have asked for 0.
-            let seconds = seconds.min(context.limits.session_expiry_max_s);
-            if self.session_expiry_s == 0 && seconds > 0 {
-                let why = "a session that was to end with its connection cannot be kept";
-                return self.refuse(ReasonCode::ProtocolError, why, outbox);
-            }
-            self.session_expiry_s = seconds;
+        match self.check_disconnect(disconnect, context.limits) {
+            Ok(seconds) => self.session_expiry_s = seconds,
+            Err(why) => return self.refuse(ReasonCode::ProtocolError, why, outbox),
         }
         if disconnect.reason == ReasonCode::Success {
             self.will = None;
         }
         self.become_closing(disconnect.reason)
+    }
+
+    /// Discards the will if `disconnect` is going to, for a DISCONNECT that has been received but
+    /// is queued behind other packets.
+    pub fn preview_disconnect(&mut self, disconnect: &Disconnect<'_>, limits: &Limits) {
+        if self.phase == Phase::Attached
+            && disconnect.reason == ReasonCode::Success
+            && self.check_disconnect(disconnect, limits).is_ok()
+        {
+            self.will = None;
+        }
+    }
+
+    /// Returns the resulting session expiry in seconds, or describes the protocol error.
+    fn check_disconnect(
+        &self,
+        disconnect: &Disconnect<'_>,
+        limits: &Limits,
+    ) -> Result<u32, &'static str> {
+        if OF_SERVERS.contains(&disconnect.reason) || disconnect.server_reference.is_some() {
+            return Err("a DISCONNECT that only servers send");
+        }
+        let Some(seconds) = disconnect.session_expiry_s else {
+            return Ok(self.session_expiry_s);
+        };
+        // Capped first: where no session is kept, the client may not have asked for 0.
+        let seconds = seconds.min(limits.session_expiry_max_s);
+        if self.session_expiry_s == 0 && seconds > 0 {
+            return Err("a session that was to end with its connection cannot be kept");
+        }
+        Ok(seconds)
     }
 
     fn on_auth<'a>(&mut self, auth: Auth<'a>, outbox: &mut impl Outbox) -> Output<'a> {
@@ -436,6 +489,14 @@ impl Session {
             return self.refuse(ReasonCode::ProtocolError, why, outbox);
         }
         Output::Authenticate(auth)
+    }
+}
+
+/// Maps `reason` to an error code that a PUBACK or PUBREC may carry.
+fn refusal_code(reason: ReasonCode) -> ReasonCode {
+    match OF_REFUSED_MESSAGES.contains(&reason) {
+        true => reason,
+        false => ReasonCode::ImplementationSpecificError,
     }
 }
 

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
+use super::ack_order::{AckSlot, AckWindow, ReorderBuffer};
 use crate::packet_id::PacketId;
 
 #[derive(Debug, Default)]
@@ -23,6 +24,7 @@ pub(super) struct Inbound {
     unreleased: BTreeMap<PacketId, Taken>,
     /// How many of them count against the receive maximum.
     counting: usize,
+    pub(super) early_acks: ReorderBuffer,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +33,8 @@ struct Taken {
     /// Its PUBLISH came over this connection, so it waits for an answer there and
     /// takes a place in the quota.
     counts: bool,
+    /// Reserved for the PUBREC while this connection awaits the verdict.
+    slot: Option<AckSlot>,
 }
 
 /// What has become of a message of QoS 2.
@@ -72,7 +76,7 @@ impl Inbound {
 
     /// Takes note that a message came again. None if it is a new one, else what had become
     /// of it; one that was handed out is undecided again.
-    pub(super) fn repeat(&mut self, id: PacketId) -> Option<Fate> {
+    pub(super) fn repeat(&mut self, id: PacketId, acks: &mut AckWindow) -> Option<Fate> {
         let taken = self.unreleased.get_mut(&id)?;
         self.counting += usize::from(!taken.counts);
         taken.counts = true;
@@ -80,43 +84,48 @@ impl Inbound {
         if matches!(fate, Fate::HandedOut | Fate::Elsewhere) {
             taken.fate = Fate::Undecided;
         }
+        if taken.fate == Fate::Undecided && taken.slot.is_none() {
+            taken.slot = Some(acks.reserve());
+        }
         Some(fate)
     }
 
-    pub(super) fn take(&mut self, id: PacketId) {
+    pub(super) fn take(&mut self, id: PacketId, slot: AckSlot) {
         let taken = Taken {
             fate: Fate::Undecided,
             counts: true,
+            slot: Some(slot),
         };
         let before = self.unreleased.insert(id, taken);
         assert!(before.is_none(), "{id:?} is taken twice");
         self.counting += 1;
     }
 
-    /// Says whether the client waits for the answer. Where it does not, it asks again:
-    /// the PUBLISH came over a connection that is gone.
-    pub(super) fn decide(&mut self, id: PacketId, is_accepted: bool) -> bool {
-        let Some(taken) = self.unreleased.get_mut(&id) else {
-            return false;
-        };
-        let counts = taken.counts;
+    /// Returns the slot for the PUBREC, or `None` if the PUBLISH came over an earlier connection
+    /// and has not been retransmitted yet.
+    pub(super) fn decide(&mut self, id: PacketId, is_accepted: bool) -> Option<AckSlot> {
+        let taken = self.unreleased.get_mut(&id)?;
+        let slot = taken.slot.take();
         match is_accepted {
             true => taken.fate = Fate::Decided,
             // The client may use the id for another message at once.
             false => self.remove(id),
         }
-        counts
+        slot
     }
 
-    /// Whether the client waits for the answer to its PUBLISH.
-    pub(super) fn awaits(&self, id: PacketId) -> bool {
-        self.unreleased.get(&id).is_some_and(|taken| taken.counts)
+    /// Prevents a retransmission from being delivered again. Returns the slot like `decide`.
+    pub(super) fn note_handed_out(&mut self, id: PacketId) -> Option<AckSlot> {
+        let taken = self.unreleased.get_mut(&id)?;
+        taken.fate = Fate::HandedOut;
+        taken.slot.take()
     }
 
-    /// The message is not to reach its receivers again when it comes again.
-    pub(super) fn note_handed_out(&mut self, id: PacketId) {
-        if let Some(taken) = self.unreleased.get_mut(&id) {
-            taken.fate = Fate::HandedOut;
+    /// An error PUBREC was sent, so the client may reuse the ID for a new message.
+    pub(super) fn on_refusal_sent(&mut self, id: PacketId) {
+        let taken = self.unreleased.get(&id);
+        if taken.is_some_and(|taken| taken.fate == Fate::HandedOut) {
+            self.remove(id);
         }
     }
 
@@ -138,6 +147,7 @@ impl Inbound {
         let taken = Taken {
             fate: Fate::Elsewhere,
             counts: false,
+            slot: None,
         };
         self.unreleased.insert(id, taken);
     }
@@ -167,8 +177,10 @@ impl Inbound {
     pub(super) fn disconnect(&mut self) {
         self.aliases = Vec::new();
         self.counting = 0;
+        self.early_acks = ReorderBuffer::default();
         for taken in self.unreleased.values_mut() {
             taken.counts = false;
+            taken.slot = None;
         }
     }
 

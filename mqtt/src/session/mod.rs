@@ -13,6 +13,7 @@
 //!                Ended  <----------------------------'
 //! ```
 
+mod ack_order;
 mod aliases;
 mod closing;
 mod delivery;
@@ -36,6 +37,7 @@ mod will;
 
 use std::sync::Arc;
 
+use ack_order::AckWindow;
 use aliases::AliasesToClient;
 pub use delivery::{Delivered, Delivery, DropReason, GroupNumber, Orphan};
 use inbound::Inbound;
@@ -73,8 +75,9 @@ pub struct Session {
     connection: u32,
     session_expiry_s: u32,
     timers: Timers,
-    /// Messages of QoS 1 and 2 that the client waits for an answer to.
+    /// QoS 1 publishes whose PUBACK has not been sent.
     undecided: u16,
+    acks: AckWindow,
     /// The cluster keeps it.
     is_kept: bool,
     /// How often the cluster was told how far the session is.
@@ -115,6 +118,7 @@ impl Session {
             session_expiry_s: opening.session_expiry_s,
             timers: Timers::new(),
             undecided: 0,
+            acks: AckWindow::default(),
             is_kept: false,
             notes: 0,
             inbound: None,
@@ -180,6 +184,11 @@ impl Session {
     pub fn has_undecided(&self) -> bool {
         let inbound = self.inbound.as_ref();
         inbound.is_some_and(|inbound| inbound.has_undecided())
+    }
+
+    /// Whether a PUBLISH on this connection still awaits its PUBACK or PUBREC.
+    pub const fn owes_acks(&self) -> bool {
+        !self.acks.is_empty()
     }
 
     /// What the cluster is to know of a session that it keeps, with the number of that note. `ends`
@@ -401,6 +410,7 @@ impl Session {
                 );
                 assert!(!self.timers.is_set(Timer::KeepAlive));
                 assert_eq!(self.undecided, 0);
+                assert!(self.acks.is_empty());
                 assert_eq!(self.will.is_some(), self.timers.is_set(Timer::WillDelay));
             }
         }

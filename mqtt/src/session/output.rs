@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_model::retained::QoS;
 
+use super::ack_order::AckSlot;
 use super::delivery::{Delivered, Delivery, Orphan};
 use super::log_progress::LogPlace;
 use crate::message::Message;
@@ -101,6 +102,8 @@ pub struct Ticket {
     pub(super) qos: QoS,
     /// Which connection of the session it came over.
     pub(super) connection: u32,
+    /// Set for QoS 1. The session tracks QoS 2 slots, because a retransmission gets a new one.
+    pub(super) slot: Option<AckSlot>,
 }
 
 impl Ticket {

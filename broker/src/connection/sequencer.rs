@@ -1,0 +1,260 @@
+//! Decides which of a connection's packets must wait for earlier ones, and queues them.
+//!
+//! | packet | waits for |
+//! | --- | --- |
+//! | PINGREQ, PUBACK, PUBREC, PUBCOMP | nothing |
+//! | PUBLISH | the backlog; earlier SUBACKs and UNSUBACKs; at QoS 2, the node's lease |
+//! | SUBSCRIBE, UNSUBSCRIBE | the backlog; in a persistent session, earlier PUBACKs and PUBRECs |
+//! | any other | the backlog |
+//!
+//! No wait depends on further input from the client, so pausing reads cannot deadlock.
+
+use std::collections::VecDeque;
+use std::mem;
+
+use quorate_mqtt::codec::frame::Frame;
+
+/// Backlog limit per connection. A single packet may exceed it.
+const MAX_CONNECTION_BYTES: usize = 256 * 1024;
+/// Limit for all backlogs of a reactor.
+const MAX_REACTOR_BYTES: usize = 32 * 1024 * 1024;
+/// Charged per packet on top of its size, which bounds the work of draining a backlog.
+const PACKET_OVERHEAD: usize = 256;
+
+/// Bytes charged to all backlogs of a reactor.
+#[derive(Debug, Default)]
+pub(crate) struct BacklogBudget(usize);
+
+/// State outside the connection that packets may have to wait for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Barriers {
+    /// The lease has expired. A QoS 2 message accepted now could be delivered twice.
+    pub(crate) is_fenced: bool,
+    /// The session reads from the message log, which its own publishes may not have reached.
+    pub(crate) has_unlogged_publishes: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct QueuedPacket {
+    first: u8,
+    body: Box<[u8]>,
+}
+
+impl QueuedPacket {
+    pub(crate) fn frame(&self) -> Frame<'_> {
+        Frame {
+            first: self.first,
+            body: &self.body,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Sequencer {
+    /// `None` while empty, to keep idle connections small.
+    backlog: Option<Box<Backlog>>,
+    /// SUBSCRIBE and UNSUBSCRIBE packets that were started and are not answered yet.
+    pending_changes: u32,
+    /// The client has gone. The connection ends once the backlog has drained.
+    is_closed: bool,
+    is_flushing: bool,
+    /// Reads are paused at a packet that must wait and could not be queued.
+    is_stalled: bool,
+}
+
+#[derive(Debug, Default)]
+struct Backlog {
+    packets: VecDeque<QueuedPacket>,
+    bytes: usize,
+    /// Number of SUBSCRIBE and UNSUBSCRIBE packets in `packets`.
+    changes: usize,
+}
+
+impl Sequencer {
+    /// Fast check that is true whenever [`Self::must_wait`] could be.
+    #[inline]
+    pub(crate) const fn may_delay(&self, frame: Frame<'_>, is_fenced: bool) -> bool {
+        self.has_backlog()
+            || self.pending_changes > 0
+            || is_fenced
+            || frame.is_subscription_change()
+    }
+
+    /// Whether a packet that was just read has to be queued.
+    pub(crate) fn must_wait(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
+        let is_unordered = frame.is_acknowledgement() || frame.is_ping();
+        !is_unordered && (self.has_backlog() || self.is_blocked(frame, barriers))
+    }
+
+    fn is_blocked(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
+        if frame.is_publish() {
+            self.pending_changes > 0 || (barriers.is_fenced && frame.is_exactly_once())
+        } else {
+            frame.is_subscription_change() && barriers.has_unlogged_publishes
+        }
+    }
+
+    /// Whether the backlog starts with a QoS 2 PUBLISH and involves no subscription change.
+    pub(crate) fn waits_only_for_lease(&self) -> bool {
+        self.backlog.as_ref().is_some_and(|backlog| {
+            let front = backlog.packets.front();
+            self.pending_changes == 0
+                && backlog.changes == 0
+                && front.is_some_and(|packet| packet.frame().is_exactly_once())
+        })
+    }
+
+    pub(crate) const fn has_backlog(&self) -> bool {
+        self.backlog.is_some()
+    }
+
+    pub(crate) const fn is_waiting(&self) -> bool {
+        self.has_backlog() || self.is_stalled
+    }
+
+    pub(crate) const fn begin_change(&mut self) {
+        self.pending_changes += 1;
+    }
+
+    pub(crate) const fn end_change(&mut self) {
+        self.pending_changes -= 1;
+    }
+
+    /// Returns false if there is no room. A DISCONNECT does not count against the connection's
+    /// limit, because nothing follows it.
+    pub(crate) fn push(&mut self, frame: Frame<'_>, budget: &mut BacklogBudget) -> bool {
+        let bytes = cost(frame);
+        let backlog = self.backlog.as_ref();
+        let is_full = backlog.is_some_and(|backlog| backlog.bytes + bytes > MAX_CONNECTION_BYTES);
+        if (is_full && !frame.is_disconnect()) || budget.0 + bytes > MAX_REACTOR_BYTES {
+            return false;
+        }
+        budget.0 += bytes;
+        let backlog = self.backlog.get_or_insert_default();
+        backlog.bytes += bytes;
+        backlog.changes += usize::from(frame.is_subscription_change());
+        backlog.packets.push_back(QueuedPacket {
+            first: frame.first,
+            body: frame.body.into(),
+        });
+        true
+    }
+
+    /// Removes the oldest packet, unless it still has to wait.
+    pub(crate) fn pop(
+        &mut self,
+        barriers: Barriers,
+        budget: &mut BacklogBudget,
+    ) -> Option<QueuedPacket> {
+        let front = self.backlog.as_ref()?.packets.front()?;
+        if !self.is_flushing && self.is_blocked(front.frame(), barriers) {
+            return None;
+        }
+        let backlog = self.backlog.as_mut()?;
+        let packet = backlog.packets.pop_front()?;
+        let frame = packet.frame();
+        budget.0 -= cost(frame);
+        backlog.bytes -= cost(frame);
+        backlog.changes -= usize::from(frame.is_subscription_change());
+        if backlog.packets.is_empty() {
+            self.backlog = None;
+        }
+        Some(packet)
+    }
+
+    /// Drops the queued packets for which `keep` returns false.
+    pub(crate) fn retain(
+        &mut self,
+        budget: &mut BacklogBudget,
+        mut keep: impl FnMut(Frame<'_>) -> bool,
+    ) {
+        let Some(backlog) = self.backlog.take() else {
+            return;
+        };
+        budget.0 -= backlog.bytes;
+        for packet in &backlog.packets {
+            if keep(packet.frame()) {
+                // Always fits: it did before.
+                self.push(packet.frame(), budget);
+            }
+        }
+    }
+
+    pub(crate) fn clear(&mut self, budget: &mut BacklogBudget) {
+        self.retain(budget, |_| false);
+    }
+
+    pub(crate) const fn stall(&mut self) {
+        self.is_stalled = true;
+    }
+
+    /// Returns whether reads were stalled.
+    pub(crate) fn unstall(&mut self) -> bool {
+        mem::take(&mut self.is_stalled)
+    }
+
+    pub(crate) const fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    pub(crate) const fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    /// While flushing, [`Self::pop`] does not wait for anything.
+    pub(crate) const fn set_flushing(&mut self, is_flushing: bool) {
+        self.is_flushing = is_flushing;
+    }
+}
+
+const fn cost(frame: Frame<'_>) -> usize {
+    frame.body.len() + PACKET_OVERHEAD
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PUBLISH: Frame<'_> = frame(0x30);
+    const SUBSCRIBE: Frame<'_> = frame(0x82);
+    const DISCONNECT: Frame<'_> = frame(0xe0);
+
+    const fn frame(first: u8) -> Frame<'static> {
+        Frame { first, body: &[] }
+    }
+
+    #[test]
+    fn only_acks_and_pings_overtake_a_waiting_publish() {
+        let (mut sequencer, mut budget) = (Sequencer::default(), BacklogBudget::default());
+        let none = Barriers::default();
+        sequencer.begin_change();
+        assert!(!sequencer.must_wait(SUBSCRIBE, none));
+        assert!(sequencer.must_wait(PUBLISH, none));
+        assert!(sequencer.push(PUBLISH, &mut budget));
+        for first in [0x40, 0x50, 0x70, 0xc0] {
+            assert!(!sequencer.must_wait(frame(first), none));
+        }
+        for first in [0x30, 0x62, 0x82, 0xa2, 0xe0, 0xf0] {
+            assert!(sequencer.must_wait(frame(first), none));
+        }
+        assert!(sequencer.pop(none, &mut budget).is_none());
+        sequencer.end_change();
+        assert_eq!(sequencer.pop(none, &mut budget).unwrap().frame(), PUBLISH);
+        assert!(!sequencer.may_delay(PUBLISH, false));
+        assert_eq!(budget.0, 0);
+    }
+
+    #[test]
+    fn backlog_is_bounded_per_connection_and_per_reactor() {
+        let (mut sequencer, mut budget) = (Sequencer::default(), BacklogBudget::default());
+        for _ in 0..MAX_CONNECTION_BYTES / PACKET_OVERHEAD {
+            assert!(sequencer.push(PUBLISH, &mut budget));
+        }
+        assert!(!sequencer.push(PUBLISH, &mut budget));
+        assert!(sequencer.push(DISCONNECT, &mut budget));
+        sequencer.clear(&mut budget);
+        assert_eq!(budget.0, 0);
+        assert!(!sequencer.push(PUBLISH, &mut BacklogBudget(MAX_REACTOR_BYTES)));
+        assert!(!sequencer.has_backlog());
+    }
+}

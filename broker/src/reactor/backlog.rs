@@ -1,0 +1,242 @@
+//! Drives each connection's [`Sequencer`](crate::connection::Sequencer): queues packets that must
+//! wait, and handles them once they may proceed.
+
+use std::mem;
+
+use quorate_model::client_id::ClientId;
+use quorate_model::ids::Epoch;
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::decode;
+use quorate_mqtt::codec::frame::Frame;
+use quorate_mqtt::packet::Packet;
+use quorate_mqtt::version::Version;
+
+use super::Reactor;
+use crate::connection::{Barriers, ConnectionKey};
+use crate::deadlines::Subject;
+use crate::session_table::SessionKey;
+
+/// How long a backlog may outlive its client. Longer than a SUBACK takes while there is a quorum.
+const CLOSE_TIMEOUT_MS: u64 = 20_000;
+
+impl Reactor {
+    /// Whether a packet that was just read has to go to the backlog.
+    #[inline]
+    pub(super) fn must_wait(&self, key: ConnectionKey, frame: Frame<'_>) -> bool {
+        let connection = &self.connections[key.place];
+        let sequencer = &connection.sequencer;
+        if !sequencer.may_delay(frame, self.is_fenced) {
+            return false;
+        }
+        let Some(session) = connection.session() else {
+            return false;
+        };
+        // QoS 0 keeps flowing without a lease. MQTT orders messages only within a QoS level.
+        let version = self.sessions[session].session.terms().version;
+        let may_overtake =
+            self.is_fenced && sequencer.waits_only_for_lease() && is_plain_qos_0(version, frame);
+        !may_overtake && sequencer.must_wait(frame, self.barriers(session))
+    }
+
+    fn barriers(&self, session: SessionKey) -> Barriers {
+        let entry = &self.sessions[session];
+        Barriers {
+            is_fenced: self.is_fenced,
+            has_unlogged_publishes: entry.kept.is_some() && entry.session.owes_acks(),
+        }
+    }
+
+    /// Queues a packet. If the backlog is full, pauses reads and returns false.
+    pub(super) fn enqueue_packet(&mut self, key: ConnectionKey, frame: Frame<'_>) -> bool {
+        let connection = &mut self.connections[key.place];
+        if !connection.sequencer.push(frame, &mut self.backlog_budget) {
+            self.stall(key);
+            return false;
+        }
+        if frame.is_disconnect()
+            && let Some(session) = connection.session()
+        {
+            // Discard the will now: a reconnect to any node would otherwise publish it.
+            let state = &mut self.sessions[session].session;
+            if let Ok(Packet::Disconnect(disconnect)) = decode(state.terms().version, frame) {
+                state.preview_disconnect(&disconnect, &self.shared.config.limits);
+            }
+            self.drop_void_will(session);
+            self.defer_close(key);
+        }
+        self.on_sign_of_life(key);
+        true
+    }
+
+    /// Pauses reads until the backlog is next woken.
+    pub(super) fn stall(&mut self, key: ConnectionKey) {
+        if self.begin_to_hold(key) {
+            self.connections[key.place].sequencer.stall();
+        }
+    }
+
+    pub(super) fn begin_subscription_change(&mut self, key: ConnectionKey) {
+        if let Some(connection) = self.connection(key) {
+            connection.sequencer.begin_change();
+        }
+    }
+
+    pub(super) fn end_subscription_change(&mut self, key: ConnectionKey) {
+        if let Some(connection) = self.connection(key) {
+            connection.sequencer.end_change();
+            self.wake_backlog(key);
+        }
+    }
+
+    /// Wakes a subscription change that waited for the session's publishes.
+    #[inline]
+    pub(super) fn wake_backlog_if_acked(&mut self, session: SessionKey) {
+        if let Some(entry) = self.sessions.get(session)
+            && entry.kept.is_some()
+            && !entry.session.owes_acks()
+            && let Some(key) = entry.connection
+        {
+            self.wake_backlog(key);
+        }
+    }
+
+    /// Schedules a drain. Draining right away could re-enter packet handling.
+    pub(super) fn wake_backlog(&mut self, key: ConnectionKey) {
+        let connection = self.connection(key);
+        if connection.is_some_and(|connection| connection.sequencer.is_waiting())
+            && self.woken_backlogs.last() != Some(&key)
+        {
+            self.woken_backlogs.push(key);
+        }
+    }
+
+    pub(super) fn wake_all_backlogs(&mut self) {
+        let connections = self.connections.iter().map(|(_, connection)| connection);
+        let waiting = connections.filter(|connection| connection.sequencer.is_waiting());
+        self.woken_backlogs
+            .extend(waiting.map(|connection| connection.key));
+    }
+
+    pub(super) fn drain_woken_backlogs(&mut self) {
+        for key in mem::take(&mut self.woken_backlogs) {
+            self.drain_backlog(key);
+        }
+    }
+
+    /// Handles queued packets until one must wait or backpressure sets in.
+    fn drain_backlog(&mut self, key: ConnectionKey) {
+        let Some(connection) = self.connection(key) else {
+            return;
+        };
+        let was_stalled = connection.sequencer.unstall();
+        if was_stalled {
+            connection.is_held = false;
+        }
+        while self.handle_queued_packet(key) {
+            if self.has_heavy_output {
+                self.write_heavy();
+            }
+        }
+        let Some(connection) = self.connection(key) else {
+            return;
+        };
+        let sequencer = &connection.sequencer;
+        if connection.session().is_some() && sequencer.is_closed() && !sequencer.has_backlog() {
+            self.leave(key);
+        } else if was_stalled {
+            self.resume(key);
+        }
+    }
+
+    /// Returns false if no packet can proceed.
+    fn handle_queued_packet(&mut self, key: ConnectionKey) -> bool {
+        let connection = self
+            .connection(key)
+            .filter(|connection| !connection.is_held);
+        let Some(session) = connection.and_then(|connection| connection.session()) else {
+            return false;
+        };
+        if self.has_enough_of(key) {
+            self.hold(key);
+            return false;
+        }
+        let barriers = self.barriers(session);
+        let sequencer = &mut self.connections[key.place].sequencer;
+        let Some(packet) = sequencer.pop(barriers, &mut self.backlog_budget) else {
+            return false;
+        };
+        if self.is_fenced && packet.frame().is_exactly_once() {
+            // A flush cannot accept this message. Drop it and the messages ordered after it; none
+            // was acknowledged.
+            let version = self.sessions[session].session.terms().version;
+            sequencer.retain(&mut self.backlog_budget, |frame| {
+                !frame.is_publish() || is_plain_qos_0(version, frame)
+            });
+        } else {
+            self.take_frame(key, packet.frame());
+        }
+        true
+    }
+
+    /// Called when the client has gone. Returns true if the connection has a backlog, and so ends
+    /// only after that has drained.
+    pub(super) fn defer_close(&mut self, key: ConnectionKey) -> bool {
+        let connection = self.connection(key);
+        let connection = connection.filter(|connection| connection.sequencer.has_backlog());
+        let Some(session) = connection.and_then(|connection| connection.session()) else {
+            return false;
+        };
+        let sequencer = &mut self.connections[key.place].sequencer;
+        if sequencer.is_closed() {
+            return true;
+        }
+        // Pending subscriptions matter only if the session outlives the connection.
+        let is_transient = self.sessions[session].session.session_expiry_s() == 0;
+        sequencer.set_flushing(is_transient || self.is_fenced);
+        sequencer.close();
+        let deadline = self.now.plus_millis(CLOSE_TIMEOUT_MS);
+        self.deadlines.add(deadline, Subject::DeferredClose(key));
+        self.wake_backlog(key);
+        true
+    }
+
+    /// Handles the backlog of a connection that is about to end without waiting for the cluster,
+    /// as far as backpressure allows, and completes a deferred close.
+    pub(super) fn flush_backlog(&mut self, key: ConnectionKey) {
+        let connection = self.connection(key);
+        let Some(connection) = connection.filter(|it| it.sequencer.has_backlog()) else {
+            return;
+        };
+        connection.sequencer.set_flushing(true);
+        self.drain_backlog(key);
+        if let Some(connection) = self.connection(key) {
+            connection.sequencer.set_flushing(false);
+            if connection.sequencer.is_closed() && connection.session().is_some() {
+                self.leave(key);
+            }
+        }
+    }
+
+    /// Flushes the client's connection if `is_superseded` holds for the epoch of its claim.
+    pub(super) fn flush_before_takeover(
+        &mut self,
+        client: &ClientId,
+        is_superseded: impl FnOnce(Epoch) -> bool,
+    ) {
+        if let Some(session) = self.sessions.find(client)
+            && is_superseded(self.sessions[session].epoch)
+            && let Some(key) = self.sessions[session].connection
+        {
+            self.flush_backlog(key);
+        }
+    }
+}
+
+/// Whether the frame is a QoS 0 PUBLISH that touches neither topic aliases nor retained messages.
+fn is_plain_qos_0(version: Version, frame: Frame<'_>) -> bool {
+    matches!(
+        decode(version, frame),
+        Ok(Packet::Publish(publish))
+            if publish.qos == QoS::AtMostOnce && publish.topic_alias.is_none() && !publish.retain
+    )
+}
