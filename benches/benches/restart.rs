@@ -12,9 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_benches::routes::{forming, route};
-use quorate_core::{
-    Core, CoreConfig, IoMode, MemoryNetwork, NoObserver, SystemClock, TokioRuntime,
-};
+use quorate_core::{Core, CoreConfig, IoMode, MemoryNetwork, NoObserver, SystemClock};
 use quorate_model::command::Command;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::state::ClusterState;
@@ -55,7 +53,7 @@ async fn run() {
     println!("ratio {:.2}", start.as_secs_f64() / baseline.as_secs_f64());
 }
 
-async fn start(directory: &Path, life: u64) -> Core<TokioRuntime> {
+async fn start(directory: &Path, life: u64) -> Core {
     let engine = Arc::new(SledEngine::open(&directory.join("raft")).unwrap());
     let config = CoreConfig::new(NODE, Incarnation::new(life), 0);
     let network = MemoryNetwork::default();

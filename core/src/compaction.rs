@@ -8,12 +8,11 @@ use tokio::sync::watch;
 
 use crate::CompactionConfig;
 use crate::group::Group;
-use crate::types::Runtime;
 
 /// Takes a snapshot when the log since the last one outgrew the state, then
 /// purges what the snapshot covers but for a tail.
-pub(crate) struct Compactor<R: Runtime> {
-    group: Arc<Group<R>>,
+pub(crate) struct Compactor {
+    group: Arc<Group>,
     meter: StoreMeter,
     applied: watch::Receiver<u64>,
     /// Of the entries since the last snapshot, while there were enough of them.
@@ -23,12 +22,8 @@ pub(crate) struct Compactor<R: Runtime> {
 /// Fewer entries say nothing about their usual size.
 const ENTRIES_FOR_AVERAGE: u64 = 16;
 
-impl<R: Runtime> Compactor<R> {
-    pub(crate) fn new(
-        group: Arc<Group<R>>,
-        meter: StoreMeter,
-        applied: watch::Receiver<u64>,
-    ) -> Self {
+impl Compactor {
+    pub(crate) fn new(group: Arc<Group>, meter: StoreMeter, applied: watch::Receiver<u64>) -> Self {
         Self {
             group,
             meter,
@@ -124,7 +119,7 @@ fn is_due(config: &CompactionConfig, bytes: u64, entries: u64, snapshot_bytes: u
     is_long && bytes > snapshot_bytes
 }
 
-impl<R: Runtime> fmt::Debug for Compactor<R> {
+impl fmt::Debug for Compactor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Compactor")
             .field("group", &self.group)

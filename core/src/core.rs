@@ -31,13 +31,12 @@ use crate::reader::{Read, ReadError, Reader, Stale};
 use crate::replica::{Opening, Replica, Subject};
 use crate::rivals::Yielding;
 use crate::snapshot_receiver::check_cluster;
-use crate::types::Runtime;
 use crate::{machine, membership, reader};
 
 /// A handle to a running core; clones share it. Ends with [`Core::shutdown`].
-pub struct Core<R: Runtime> {
-    replica: Replica<R>,
-    reader: Arc<Reader<R>>,
+pub struct Core {
+    replica: Replica,
+    reader: Arc<Reader>,
 }
 
 /// Why a core did not start.
@@ -53,7 +52,7 @@ pub enum StartError {
     Thread(#[from] std::io::Error),
 }
 
-impl<R: Runtime> Core<R> {
+impl Core {
     /// Opens the store in `engine`, restores the state and joins the group that
     /// the store knows of, if any.
     pub async fn start(
@@ -189,7 +188,7 @@ impl<R: Runtime> Core<R> {
         self.config().planted
     }
 
-    pub(crate) fn replica(&self) -> &Replica<R> {
+    pub(crate) fn replica(&self) -> &Replica {
         &self.replica
     }
 
@@ -247,7 +246,7 @@ impl<R: Runtime> Core<R> {
     }
 }
 
-impl<R: Runtime> Clone for Core<R> {
+impl Clone for Core {
     fn clone(&self) -> Self {
         Self {
             replica: self.replica.clone(),
@@ -256,7 +255,7 @@ impl<R: Runtime> Clone for Core<R> {
     }
 }
 
-impl<R: Runtime> fmt::Debug for Core<R> {
+impl fmt::Debug for Core {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Core")
             .field("node", &self.node())

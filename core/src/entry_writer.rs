@@ -25,11 +25,11 @@ use crate::entry_time::EntryTime;
 use crate::group::Group;
 use crate::intake::{Intake, RequestKey};
 use crate::own_batches::OwnBatches;
-use crate::types::{Outcomes, Runtime, ServerMetrics, leader_of};
+use crate::types::{Outcomes, ServerMetrics, leader_of};
 use crate::wire::message::Refusal;
 
-pub(crate) struct EntryWriter<R: Runtime> {
-    group: Arc<Group<R>>,
+pub(crate) struct EntryWriter {
+    group: Arc<Group>,
     intake: Arc<Intake>,
     own_batches: Arc<OwnBatches>,
     time: Arc<EntryTime>,
@@ -50,9 +50,9 @@ struct Written {
     result: Result<Outcomes, Refusal>,
 }
 
-impl<R: Runtime> EntryWriter<R> {
+impl EntryWriter {
     pub(crate) fn new(
-        group: Arc<Group<R>>,
+        group: Arc<Group>,
         intake: Arc<Intake>,
         own_batches: Arc<OwnBatches>,
         time: Arc<EntryTime>,
@@ -172,7 +172,7 @@ impl<R: Runtime> EntryWriter<R> {
     }
 }
 
-impl<R: Runtime> fmt::Debug for EntryWriter<R> {
+impl fmt::Debug for EntryWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EntryWriter")
             .field("group", &self.group)

@@ -10,7 +10,6 @@ use quorate_raft_store::StoreHealth;
 use tokio::sync::watch;
 
 use crate::group::Group;
-use crate::types::Runtime;
 
 /// The first thing that failed beyond repair. The node has to stop with it:
 /// a Raft node that guesses is worse than a dead one.
@@ -26,15 +25,15 @@ pub enum CoreFailure {
 }
 
 /// Owns a core's tasks: notices when one fails and joins them all at the end.
-pub(crate) struct Supervisor<R: Runtime> {
-    group: Arc<Group<R>>,
+pub(crate) struct Supervisor {
+    group: Arc<Group>,
     health: StoreHealth,
     failure: Arc<watch::Sender<Option<CoreFailure>>>,
-    tasks: Vec<(&'static str, R::JoinHandle<()>)>,
+    tasks: Vec<(&'static str, tokio::task::JoinHandle<()>)>,
 }
 
-impl<R: Runtime> Supervisor<R> {
-    pub(crate) fn new(group: Arc<Group<R>>, health: StoreHealth) -> Self {
+impl Supervisor {
+    pub(crate) fn new(group: Arc<Group>, health: StoreHealth) -> Self {
         Self {
             group,
             health,
@@ -52,7 +51,7 @@ impl<R: Runtime> Supervisor<R> {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.tasks.push((name, R::spawn(task)));
+        self.tasks.push((name, crate::spawn(task)));
     }
 
     /// Runs until the node stops and all its tasks have ended.
@@ -91,7 +90,7 @@ impl<R: Runtime> Supervisor<R> {
 }
 
 /// Waits until the Raft task ends.
-async fn raft_failure<R: Runtime>(group: &Group<R>) -> String {
+async fn raft_failure(group: &Group) -> String {
     let mut metrics = group.raft.metrics();
     loop {
         match &metrics.borrow_and_update().running_state {
@@ -105,7 +104,7 @@ async fn raft_failure<R: Runtime>(group: &Group<R>) -> String {
     }
 }
 
-impl<R: Runtime> fmt::Debug for Supervisor<R> {
+impl fmt::Debug for Supervisor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Supervisor")
             .field("group", &self.group)

@@ -1,7 +1,6 @@
 //! What a fuzzer and a property test drive: a peer's message on its way to
 //! openraft, without openraft.
 
-use openraft::TokioRuntime;
 use quorate_model::ids::NodeId;
 use quorate_model::wire;
 
@@ -38,7 +37,7 @@ fn take(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
         PeerRequest::Append(append) => {
             check::check_append(from, &append)?;
             for entry in append.entries {
-                drop(entry.into_entry::<TokioRuntime>());
+                drop(entry.into_entry());
             }
         }
         PeerRequest::Vote { vote, .. } => {

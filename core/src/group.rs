@@ -13,12 +13,12 @@ use tokio::sync::watch;
 use crate::config::CoreConfig;
 use crate::inherited_lead::InheritedLead;
 use crate::peer::{Peer, PeerError};
-use crate::types::{Raft, Runtime, ServerMetrics, leader_of};
+use crate::types::{Raft, ServerMetrics, leader_of};
 use crate::wire::message::{PeerResponse, Refusal};
 
-pub(crate) struct Group<R: Runtime> {
+pub(crate) struct Group {
     pub(crate) config: CoreConfig,
-    pub(crate) raft: Raft<R>,
+    pub(crate) raft: Raft,
     pub(crate) inherited: InheritedLead,
     link: Arc<dyn Link>,
     stop: watch::Sender<bool>,
@@ -50,10 +50,10 @@ pub(crate) struct LeaderSearch {
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(160);
 
-impl<R: Runtime> Group<R> {
+impl Group {
     pub(crate) fn new(
         config: CoreConfig,
-        raft: Raft<R>,
+        raft: Raft,
         inherited: InheritedLead,
         link: Arc<dyn Link>,
     ) -> Self {
@@ -195,7 +195,7 @@ impl LeaderSearch {
     }
 }
 
-impl<R: Runtime> fmt::Debug for Group<R> {
+impl fmt::Debug for Group {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Group")
             .field("node", &self.config.node)

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use quorate_raft_store::{IoWorker, Offload, StoreConfig};
 
 use crate::config::CoreConfig;
-use crate::types::{Runtime, TypeConfig};
+use crate::types::TypeConfig;
 
 /// Called before each sync of the simulated disk.
 pub type Pace = Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>;
@@ -22,9 +22,9 @@ pub enum IoMode {
 }
 
 /// The running worker.
-pub(crate) enum IoHandle<R: Runtime> {
+pub(crate) enum IoHandle {
     Thread(std::thread::JoinHandle<()>),
-    Task(R::JoinHandle<()>),
+    Task(tokio::task::JoinHandle<()>),
 }
 
 impl IoMode {
@@ -39,18 +39,15 @@ impl IoMode {
         }
     }
 
-    pub(crate) fn run<R: Runtime>(
-        self,
-        worker: IoWorker<TypeConfig<R>>,
-    ) -> std::io::Result<IoHandle<R>> {
+    pub(crate) fn run(self, worker: IoWorker<TypeConfig>) -> std::io::Result<IoHandle> {
         match self {
             Self::Thread => Ok(IoHandle::Thread(worker.run_on_thread()?)),
-            Self::Paced(pace) => Ok(IoHandle::Task(R::spawn(worker.run_paced(pace)))),
+            Self::Paced(pace) => Ok(IoHandle::Task(crate::spawn(worker.run_paced(pace)))),
         }
     }
 }
 
-impl<R: Runtime> IoHandle<R> {
+impl IoHandle {
     /// The worker ends when the last user of the store is gone, which is
     /// shortly after the Raft task.
     pub(crate) async fn join(self) {

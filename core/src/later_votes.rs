@@ -15,7 +15,7 @@ use quorate_model::ids::NodeId;
 use tokio::sync::watch;
 
 use crate::group::Group;
-use crate::types::{LogId, Runtime, Vote};
+use crate::types::{LogId, Vote};
 
 /// openraft looks at the vote of an append first. What follows this entry is
 /// refused, so nothing counts as accepted under a vote that may never lead.
@@ -27,7 +27,7 @@ fn beyond_all_logs(vote: Vote) -> LogId {
 }
 
 /// Has openraft take over a vote that nobody's entries come with.
-pub(crate) async fn tell<R: Runtime>(group: &Group<R>, vote: Vote) {
+pub(crate) async fn tell(group: &Group, vote: Vote) {
     let refused = AppendEntriesRequest {
         vote,
         prev_log_id: Some(beyond_all_logs(vote)),
@@ -61,7 +61,7 @@ impl LaterVotes {
         Outvoted { node: from }
     }
 
-    pub(crate) async fn run<R: Runtime>(self, group: Arc<Group<R>>) {
+    pub(crate) async fn run(self, group: Arc<Group>) {
         let mut votes = self.0.subscribe();
         let mut stop = group.watch_stop();
         loop {

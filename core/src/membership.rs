@@ -16,7 +16,7 @@ use quorate_model::ids::NodeId;
 use tokio::time::Instant;
 
 use crate::group::Group;
-use crate::types::{RaftMetrics, Runtime, TypeConfig};
+use crate::types::{RaftMetrics, TypeConfig};
 
 /// Why the membership is not (yet) as asked for.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,18 +52,15 @@ pub enum FormError {
 const CAUGHT_UP_ENTRIES: u64 = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-type Written<R> =
-    Result<ClientWriteResponse<TypeConfig<R>>, RaftError<u64, ClientWriteError<u64, EmptyNode>>>;
+type Written =
+    Result<ClientWriteResponse<TypeConfig>, RaftError<u64, ClientWriteError<u64, EmptyNode>>>;
 
 enum Attempt {
     Done,
     Again,
 }
 
-pub(crate) async fn form<R: Runtime>(
-    group: &Group<R>,
-    members: &BTreeSet<NodeId>,
-) -> Result<(), FormError> {
+pub(crate) async fn form(group: &Group, members: &BTreeSet<NodeId>) -> Result<(), FormError> {
     let ids: BTreeSet<u64> = members.iter().map(|node| node.get()).collect();
     match group.raft.initialize(ids).await {
         Ok(()) => Ok(()),
@@ -76,10 +73,7 @@ pub(crate) async fn form<R: Runtime>(
     }
 }
 
-pub(crate) async fn add_learner<R: Runtime>(
-    group: &Arc<Group<R>>,
-    node: NodeId,
-) -> Result<(), MembershipError> {
+pub(crate) async fn add_learner(group: &Arc<Group>, node: NodeId) -> Result<(), MembershipError> {
     within(group, async || {
         let Some(metrics) = settled_metrics(group)? else {
             return Ok(Attempt::Again);
@@ -94,8 +88,8 @@ pub(crate) async fn add_learner<R: Runtime>(
     .await
 }
 
-pub(crate) async fn change_voters<R: Runtime>(
-    group: &Arc<Group<R>>,
+pub(crate) async fn change_voters(
+    group: &Arc<Group>,
     voters: &BTreeSet<NodeId>,
 ) -> Result<(), MembershipError> {
     if voters.is_empty() {
@@ -119,10 +113,7 @@ pub(crate) async fn change_voters<R: Runtime>(
     .await
 }
 
-pub(crate) async fn remove<R: Runtime>(
-    group: &Arc<Group<R>>,
-    node: NodeId,
-) -> Result<(), MembershipError> {
+pub(crate) async fn remove(group: &Arc<Group>, node: NodeId) -> Result<(), MembershipError> {
     within(group, async || {
         let Some(metrics) = settled_metrics(group)? else {
             return Ok(Attempt::Again);
@@ -146,10 +137,7 @@ pub(crate) async fn remove<R: Runtime>(
 
 /// Repeats the attempt until it is done, or for good reason not. The reason
 /// why it is not done is worth more than the fact that time is up.
-async fn within<R: Runtime, F, Fut>(
-    group: &Arc<Group<R>>,
-    attempt: F,
-) -> Result<(), MembershipError>
+async fn within<F, Fut>(group: &Arc<Group>, attempt: F) -> Result<(), MembershipError>
 where
     F: Fn() -> Fut,
     Fut: Future<Output = Result<Attempt, MembershipError>>,
@@ -171,11 +159,11 @@ where
     }
 }
 
-async fn write<R: Runtime>(
-    group: &Arc<Group<R>>,
+async fn write(
+    group: &Arc<Group>,
     change: ChangeMembers<u64, EmptyNode>,
 ) -> Result<Attempt, MembershipError> {
-    let written: Written<R> = group.raft.change_membership(change, true).await;
+    let written: Written = group.raft.change_membership(change, true).await;
     match written {
         // Looked at again: only what the metrics say counts as done.
         Ok(_) => Ok(Attempt::Again),
@@ -197,7 +185,7 @@ async fn write<R: Runtime>(
 
 /// The leader's metrics, unless the membership in them may still be lost with
 /// this leader.
-fn settled_metrics<R: Runtime>(group: &Group<R>) -> Result<Option<RaftMetrics>, MembershipError> {
+fn settled_metrics(group: &Group) -> Result<Option<RaftMetrics>, MembershipError> {
     let leader = group.leader();
     if leader != Some(group.node()) {
         return Err(MembershipError::NotLeader { leader });
@@ -209,10 +197,7 @@ fn settled_metrics<R: Runtime>(group: &Group<R>) -> Result<Option<RaftMetrics>, 
 
 /// A leader that was removed leads on until its next heartbeat. openraft would
 /// let it change the group that it is no part of.
-fn check_member<R: Runtime>(
-    group: &Group<R>,
-    metrics: &RaftMetrics,
-) -> Result<(), MembershipError> {
+fn check_member(group: &Group, metrics: &RaftMetrics) -> Result<(), MembershipError> {
     if nodes(metrics).contains(&group.node()) {
         return Ok(());
     }

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::future::Future;
-use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use crate::later_votes::{LaterVotes, Outvoted};
 use crate::peer::{Peer, PeerError};
 use crate::silence::Silence;
 use crate::snapshot_sender;
-use crate::types::{LogId, Runtime, TypeConfig, Vote};
+use crate::types::{LogId, TypeConfig, Vote};
 use crate::wire::message::{Append, PeerRequest, PeerResponse};
 use crate::wire::raft::{WireEntry, WireLogId, WireVote};
 
@@ -33,14 +32,13 @@ const LARGE_APPEND_BYTES: usize = 64 * 1024;
 const LARGE_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes a [`PeerNetwork`] for each core that openraft talks to.
-pub(crate) struct PeerNetworks<R> {
+pub(crate) struct PeerNetworks {
     pub(crate) link: Arc<dyn Link>,
     pub(crate) message_limit: usize,
     pub(crate) append_bytes: usize,
     pub(crate) backoff: Duration,
     pub(crate) later_votes: LaterVotes,
     pub(crate) silence: Silence,
-    pub(crate) runtime: PhantomData<fn() -> R>,
 }
 
 /// openraft's calls to one core.
@@ -50,14 +48,13 @@ pub(crate) struct PeerNetworks<R> {
 /// follower's log and is answered at once. A large append would never get
 /// through. Its call is kept here when openraft gives up, and the retry waits
 /// for the rest of it, while a heartbeat keeps the follower from an election.
-pub(crate) struct PeerNetwork<R> {
+pub(crate) struct PeerNetwork {
     peer: Peer,
     append_bytes: usize,
     backoff: Duration,
     later_votes: LaterVotes,
     silence: Silence,
     large: Mutex<Option<LargeAppend>>,
-    runtime: PhantomData<fn() -> R>,
 }
 
 struct LargeAppend {
@@ -67,10 +64,10 @@ struct LargeAppend {
     call: BoxFuture<'static, Result<PeerResponse, PeerError>>,
 }
 
-impl<R: Runtime> RaftNetworkFactory<TypeConfig<R>> for PeerNetworks<R> {
-    type Network = PeerNetwork<R>;
+impl RaftNetworkFactory<TypeConfig> for PeerNetworks {
+    type Network = PeerNetwork;
 
-    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> PeerNetwork<R> {
+    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> PeerNetwork {
         let node = NodeId::new(target);
         PeerNetwork {
             peer: Peer::new(node, Arc::clone(&self.link), self.message_limit),
@@ -79,14 +76,13 @@ impl<R: Runtime> RaftNetworkFactory<TypeConfig<R>> for PeerNetworks<R> {
             later_votes: self.later_votes.clone(),
             silence: self.silence.clone(),
             large: Mutex::new(None),
-            runtime: PhantomData,
         }
     }
 }
 
-impl<R: Runtime> PeerNetwork<R> {
+impl PeerNetwork {
     /// The entries that fit into one message, at least one.
-    fn fitting(&self, rpc: &AppendEntriesRequest<TypeConfig<R>>) -> (Vec<WireEntry>, usize) {
+    fn fitting(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> (Vec<WireEntry>, usize) {
         let mut bytes = 0;
         let mut entries = Vec::new();
         for entry in &rpc.entries {
@@ -181,10 +177,10 @@ fn large_call(peer: Peer, request: Bytes) -> BoxFuture<'static, Result<PeerRespo
     Box::pin(async move { peer.call_encoded(request, LARGE_APPEND_TIMEOUT).await })
 }
 
-impl<R: Runtime> RaftNetwork<TypeConfig<R>> for PeerNetwork<R> {
+impl RaftNetwork<TypeConfig> for PeerNetwork {
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<TypeConfig<R>>,
+        rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
         if let Err(silent) = self.silence.check() {
@@ -253,10 +249,10 @@ impl<R: Runtime> RaftNetwork<TypeConfig<R>> for PeerNetwork<R> {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<TypeConfig<R>>,
+        snapshot: Snapshot<TypeConfig>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig<R>, Fatal<u64>>> {
+    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         let sending = std::pin::pin!(snapshot_sender::send(&self.peer, vote, snapshot));
         match select(std::pin::pin!(cancel), sending).await {
             Either::Left((closed, _)) => Err(closed.into()),
@@ -272,7 +268,7 @@ impl<R: Runtime> RaftNetwork<TypeConfig<R>> for PeerNetwork<R> {
     }
 }
 
-impl<R> fmt::Debug for PeerNetwork<R> {
+impl fmt::Debug for PeerNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PeerNetwork")
             .field("peer", &self.peer)

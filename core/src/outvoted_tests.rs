@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use openraft::error::RPCError;
 use openraft::network::RPCOption;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{EmptyNode, RaftNetwork, RaftNetworkFactory, Snapshot, TokioRuntime};
+use openraft::{EmptyNode, RaftNetwork, RaftNetworkFactory, Snapshot};
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_raft_store::{MemoryEngine, SnapshotFile};
 use quorate_transport::{Link, LinkError};
@@ -54,15 +54,14 @@ fn outvoted() -> Arc<Parrot> {
     Arc::new(Parrot(PeerResponse::HigherVote(WireVote::from(&vote))))
 }
 
-async fn network(link: Arc<Parrot>) -> PeerNetwork<TokioRuntime> {
-    let mut networks = PeerNetworks::<TokioRuntime> {
+async fn network(link: Arc<Parrot>) -> PeerNetwork {
+    let mut networks = PeerNetworks {
         link,
         message_limit: 1 << 20,
         append_bytes: 1 << 20,
         backoff: Duration::from_millis(1),
         later_votes: LaterVotes::default(),
         silence: Silence::default(),
-        runtime: std::marker::PhantomData,
     };
     networks.new_client(TWO.get(), &EmptyNode::new()).await
 }
@@ -70,7 +69,7 @@ async fn network(link: Arc<Parrot>) -> PeerNetwork<TokioRuntime> {
 /// openraft would end its replication to the node before its core knows why.
 #[tokio::test]
 async fn a_later_vote_is_not_told_as_an_answer() {
-    let append = AppendEntriesRequest::<TypeConfig<TokioRuntime>> {
+    let append = AppendEntriesRequest::<TypeConfig> {
         vote: Vote::new_committed(1, ONE.get()),
         prev_log_id: None,
         entries: Vec::new(),
@@ -87,8 +86,7 @@ async fn a_leader_that_is_told_of_a_later_vote_takes_it_over_and_goes_on() {
     let config = CoreConfig::new(ONE, Incarnation::new(1), 0);
     let engine = Arc::new(MemoryEngine::new());
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
-    let core =
-        Core::<TokioRuntime>::start(config, engine, IoMode::Thread, outvoted(), clock, observer);
+    let core = Core::start(config, engine, IoMode::Thread, outvoted(), clock, observer);
     let core = core.await.unwrap();
     core.form(BTreeSet::from([ONE])).await.unwrap();
     let told = async {
@@ -111,7 +109,7 @@ async fn a_leader_that_is_told_of_a_later_vote_takes_it_over_and_goes_on() {
 #[tokio::test]
 async fn a_peer_that_asks_for_the_same_chunk_for_ever_is_given_up() {
     let chunks = vec![Bytes::from_static(b"one"), Bytes::from_static(b"two")];
-    let snapshot = || Snapshot::<TypeConfig<TokioRuntime>> {
+    let snapshot = || Snapshot::<TypeConfig> {
         meta: SnapshotMeta::default(),
         snapshot: Box::new(SnapshotFile::from_chunks(chunks.clone())),
     };

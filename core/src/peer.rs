@@ -10,7 +10,7 @@ use openraft::{AnyError, EmptyNode};
 use quorate_model::ids::NodeId;
 use quorate_transport::{Link, LinkError};
 
-use crate::types::{Runtime, TypeConfig};
+use crate::types::TypeConfig;
 use crate::wire::check;
 use crate::wire::message::{PeerRequest, PeerResponse, Refusal};
 
@@ -101,7 +101,7 @@ impl<E: std::error::Error> From<PeerError> for RPCError<u64, EmptyNode, E> {
     }
 }
 
-impl<R: Runtime, E: std::error::Error> From<PeerError> for StreamingError<TypeConfig<R>, E> {
+impl<E: std::error::Error> From<PeerError> for StreamingError<TypeConfig, E> {
     fn from(error: PeerError) -> Self {
         Self::Unreachable(Unreachable::new(&AnyError::new(&error)))
     }

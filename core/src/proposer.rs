@@ -27,7 +27,6 @@ use tokio::time::Instant;
 use crate::group::{Group, LeaderCallError};
 use crate::intake::Intake;
 use crate::proposal_queue::{Proposal, ProposalQueue};
-use crate::types::Runtime;
 use crate::wire::message::{PeerRequest, PeerResponse, Refusal};
 
 /// A command took effect.
@@ -72,8 +71,8 @@ pub enum ProposeError {
     Stopped,
 }
 
-pub(crate) struct Proposer<R: Runtime> {
-    group: Arc<Group<R>>,
+pub(crate) struct Proposer {
+    group: Arc<Group>,
     queue: Arc<ProposalQueue>,
     intake: Arc<Intake>,
     counters: Arc<ProposerCounters>,
@@ -125,9 +124,9 @@ pub(crate) async fn propose_and_see(
     Ok(replies)
 }
 
-impl<R: Runtime> Proposer<R> {
+impl Proposer {
     pub(crate) fn new(
-        group: Arc<Group<R>>,
+        group: Arc<Group>,
         queue: Arc<ProposalQueue>,
         intake: Arc<Intake>,
         counters: Arc<ProposerCounters>,
@@ -286,7 +285,7 @@ fn distribute(callers: Vec<Caller>, outcome: Result<RequestOutcome, ProposeError
     }
 }
 
-impl<R: Runtime> fmt::Debug for Proposer<R> {
+impl fmt::Debug for Proposer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Proposer")
             .field("origin", &self.origin)

@@ -21,7 +21,6 @@ use crate::group::{Group, LeaderCallError};
 use crate::machine;
 use crate::machine::SharedMachine;
 use crate::read_rounds::{ReadIndex, ReadRounds};
-use crate::types::Runtime;
 use crate::wire::message::{PeerRequest, PeerResponse, Refusal};
 
 /// A value as of a revision that was current when the read began, or later.
@@ -53,16 +52,16 @@ pub enum ReadError {
     Stopped,
 }
 
-pub(crate) struct Reader<R: Runtime> {
-    group: Arc<Group<R>>,
+pub(crate) struct Reader {
+    group: Arc<Group>,
     machine: SharedMachine,
     applied: watch::Receiver<u64>,
     /// This node's own readers.
     local: ReadRounds,
 }
 
-impl<R: Runtime> Reader<R> {
-    pub(crate) fn new(group: Arc<Group<R>>, machine: SharedMachine, local: ReadRounds) -> Self {
+impl Reader {
+    pub(crate) fn new(group: Arc<Group>, machine: SharedMachine, local: ReadRounds) -> Self {
         let applied = machine::read(&machine).watch_applied();
         Self {
             applied,
@@ -134,8 +133,8 @@ impl<R: Runtime> Reader<R> {
 }
 
 /// One round of this node's readers: asks whoever leads.
-pub(crate) async fn ask_leader<R: Runtime>(
-    group: Arc<Group<R>>,
+pub(crate) async fn ask_leader(
+    group: Arc<Group>,
     leading: ReadRounds,
 ) -> Result<ReadIndex, Refusal> {
     let leader = group.leader().ok_or(Refusal::NotLeader { leader: None })?;
@@ -156,9 +155,7 @@ pub(crate) async fn ask_leader<R: Runtime>(
 }
 
 /// One round of the leader: has a majority confirm that it leads.
-pub(crate) async fn confirm_leadership<R: Runtime>(
-    group: Arc<Group<R>>,
-) -> Result<ReadIndex, Refusal> {
+pub(crate) async fn confirm_leadership(group: Arc<Group>) -> Result<ReadIndex, Refusal> {
     let least = {
         let before = group.raft.server_metrics();
         let before = before.borrow();
@@ -176,7 +173,7 @@ pub(crate) async fn confirm_leadership<R: Runtime>(
     }
 }
 
-impl<R: Runtime> fmt::Debug for Reader<R> {
+impl fmt::Debug for Reader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reader")
             .field("group", &self.group)

@@ -7,13 +7,12 @@ use quorate_model::wire;
 
 use crate::group::{Group, LeaderCallError};
 use crate::intake::Intake;
-use crate::types::Runtime;
 use crate::wire::message::{PeerRequest, PeerResponse, Refusal};
 
 /// Offers the request to one leader after the other until one answers; returns the encoded
 /// outcome. The request keeps its sequence, so it is applied once however often it arrives.
-pub(crate) async fn relay<R: Runtime>(
-    group: &Group<R>,
+pub(crate) async fn relay(
+    group: &Group,
     intake: &Intake,
     request: Request,
     encoded: &[u8],

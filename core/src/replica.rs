@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::marker::PhantomData;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -41,18 +40,18 @@ use crate::rivals::{Rivals, Yielding};
 use crate::server::PeerServer;
 use crate::silence::Silence;
 use crate::snapshot_receiver::MakeCheck;
-use crate::types::{Outcomes, Raft, Runtime, TypeConfig};
+use crate::types::{Outcomes, Raft, TypeConfig};
 use crate::wire::message::Refusal;
 use crate::{membership, metrics, proposer, reader, relay, takeover};
 
 /// A handle; clones share the replica. Ends with [`Replica::shutdown`].
-pub(crate) struct Replica<R: Runtime> {
-    parts: Arc<Parts<R>>,
+pub(crate) struct Replica {
+    parts: Arc<Parts>,
 }
 
-struct Parts<R: Runtime> {
-    group: Arc<Group<R>>,
-    server: PeerServer<R>,
+struct Parts {
+    group: Arc<Group>,
+    server: PeerServer,
     /// Readers that wait for this node as the leader.
     leading: ReadRounds,
     rivals: Arc<Rivals>,
@@ -65,13 +64,13 @@ struct Parts<R: Runtime> {
     applied: watch::Receiver<u64>,
     takeover: mpsc::Sender<NodeId>,
     failure: Arc<watch::Sender<Option<CoreFailure>>>,
-    owned: Mutex<Option<Owned<R>>>,
+    owned: Mutex<Option<Owned>>,
 }
 
 /// What shutdown joins.
-struct Owned<R: Runtime> {
-    supervisor: R::JoinHandle<()>,
-    io: IoHandle<R>,
+struct Owned {
+    supervisor: tokio::task::JoinHandle<()>,
+    io: IoHandle,
 }
 
 /// What the log is applied to, and what else depends on that.
@@ -88,14 +87,14 @@ pub(crate) struct Subject<M> {
 }
 
 /// A replica whose tasks are still being gathered.
-pub(crate) struct Opening<R: Runtime> {
-    parts: Parts<R>,
-    log: LogReader<TypeConfig<R>>,
-    supervisor: Supervisor<R>,
-    io: IoHandle<R>,
+pub(crate) struct Opening {
+    parts: Parts,
+    log: LogReader<TypeConfig>,
+    supervisor: Supervisor,
+    io: IoHandle,
 }
 
-impl<R: Runtime> Opening<R> {
+impl Opening {
     /// Opens the store in `engine`, restores the machine and joins the group that the store
     /// knows of, if any.
     pub(crate) async fn open<M: Machine<Reply = Outcomes>>(
@@ -123,12 +122,11 @@ impl<R: Runtime> Opening<R> {
             backoff: config.heartbeat,
             later_votes: later_votes.clone(),
             silence: silence.clone(),
-            runtime: PhantomData,
         };
         let id = config.node.get();
         let inherited = InheritedLead::find(id, &mut log).await;
         let inherited = inherited.map_err(|error| StartError::Raft(error.to_string()))?;
-        let raft = Raft::<R>::new(id, Arc::new(raft_config), networks, log, states).await;
+        let raft = Raft::new(id, Arc::new(raft_config), networks, log, states).await;
         let raft = raft.map_err(|error| match health.error() {
             Some(error) => StartError::Store(error),
             None => StartError::Raft(error.to_string()),
@@ -152,7 +150,7 @@ impl<R: Runtime> Opening<R> {
         })
     }
 
-    pub(crate) fn group(&self) -> &Arc<Group<R>> {
+    pub(crate) fn group(&self) -> &Arc<Group> {
         &self.parts.group
     }
 
@@ -161,7 +159,7 @@ impl<R: Runtime> Opening<R> {
     }
 
     /// Whoever has one keeps the store open.
-    pub(crate) fn log(&self) -> LogReader<TypeConfig<R>> {
+    pub(crate) fn log(&self) -> LogReader<TypeConfig> {
         self.log.clone()
     }
 
@@ -179,9 +177,9 @@ impl<R: Runtime> Opening<R> {
         self.supervisor.spawn(name, task);
     }
 
-    pub(crate) fn run(self) -> Replica<R> {
+    pub(crate) fn run(self) -> Replica {
         let owned = Owned {
-            supervisor: R::spawn(self.supervisor.run()),
+            supervisor: crate::spawn(self.supervisor.run()),
             io: self.io,
         };
         let parts = Parts {
@@ -197,12 +195,12 @@ impl<R: Runtime> Opening<R> {
 type Batches = (Arc<OwnBatches>, MakeCheck);
 type Store = (Arc<EntryTime>, StoreMeter, watch::Receiver<u64>);
 
-fn assemble<R: Runtime>(
-    group: Arc<Group<R>>,
-    supervisor: &mut Supervisor<R>,
+fn assemble(
+    group: Arc<Group>,
+    supervisor: &mut Supervisor,
     (own_batches, check): Batches,
     (time, meter, applied): Store,
-) -> Parts<R> {
+) -> Parts {
     let limits = group.config.limits.clone();
     let queue = Arc::new(ProposalQueue::new(limits.clone()));
     let leadership = group.raft.server_metrics();
@@ -260,8 +258,8 @@ fn assemble<R: Runtime>(
     }
 }
 
-impl<R: Runtime> Replica<R> {
-    pub(crate) fn group(&self) -> &Arc<Group<R>> {
+impl Replica {
+    pub(crate) fn group(&self) -> &Arc<Group> {
         &self.parts.group
     }
 
@@ -421,7 +419,7 @@ impl<R: Runtime> Replica<R> {
     }
 }
 
-impl<R: Runtime> Clone for Replica<R> {
+impl Clone for Replica {
     fn clone(&self) -> Self {
         Self {
             parts: Arc::clone(&self.parts),
@@ -429,7 +427,7 @@ impl<R: Runtime> Clone for Replica<R> {
     }
 }
 
-impl<R: Runtime> fmt::Debug for Replica<R> {
+impl fmt::Debug for Replica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replica")
             .field("group", &self.parts.group)

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::group::Group;
 use crate::later_votes;
-use crate::types::{RaftState, Runtime, Vote};
+use crate::types::{RaftState, Vote};
 
 #[derive(Debug)]
 pub(crate) struct Rivals {
@@ -62,7 +62,7 @@ impl Rivals {
         });
     }
 
-    pub(crate) async fn run<R: Runtime>(self: Arc<Self>, group: Arc<Group<R>>) {
+    pub(crate) async fn run(self: Arc<Self>, group: Arc<Group>) {
         let mut refused = self.refused.subscribe();
         let mut stop = group.watch_stop();
         loop {
@@ -82,7 +82,7 @@ impl Rivals {
         }
     }
 
-    async fn outbid<R: Runtime>(&self, group: &Group<R>, rival: Vote) {
+    async fn outbid(&self, group: &Group, rival: Vote) {
         // Others may have as much as this core: they stand one after the other.
         tokio::time::sleep(group.config.heartbeat * group.config.election_slot).await;
         if self.is_settled(group, rival).await {
@@ -98,7 +98,7 @@ impl Rivals {
 
     /// Whether somebody leads, or has stood after the rival. Asked of the group's own
     /// task: its metrics lag behind what it has answered.
-    async fn is_settled<R: Runtime>(&self, group: &Group<R>, rival: Vote) -> bool {
+    async fn is_settled(&self, group: &Group, rival: Vote) -> bool {
         let known = |state: &RaftState| (*state.vote_ref(), state.server_state);
         let Ok((vote, state)) = group.raft.with_raft_state(known).await else {
             return true;

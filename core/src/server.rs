@@ -15,13 +15,13 @@ use crate::intake::{Intake, MAX_REQUEST_BYTES};
 use crate::read_rounds::ReadRounds;
 use crate::rivals::Rivals;
 use crate::snapshot_receiver::{MakeCheck, SnapshotReceiver};
-use crate::types::{LogId, Runtime, TypeConfig, Vote};
+use crate::types::{LogId, TypeConfig, Vote};
 use crate::wire::check;
 use crate::wire::message::{Append, PeerRequest, PeerResponse, Refusal, SnapshotBegin};
 use crate::wire::raft::{WireLogId, WireVote};
 
-pub(crate) struct PeerServer<R: Runtime> {
-    group: Arc<Group<R>>,
+pub(crate) struct PeerServer {
+    group: Arc<Group>,
     intake: Arc<Intake>,
     /// Readers that wait for this node as the leader.
     leading: ReadRounds,
@@ -30,9 +30,9 @@ pub(crate) struct PeerServer<R: Runtime> {
     receiver: Arc<Mutex<SnapshotReceiver>>,
 }
 
-impl<R: Runtime> PeerServer<R> {
+impl PeerServer {
     pub(crate) fn new(
-        group: Arc<Group<R>>,
+        group: Arc<Group>,
         intake: Arc<Intake>,
         leading: ReadRounds,
         rivals: Arc<Rivals>,
@@ -80,7 +80,7 @@ impl<R: Runtime> PeerServer<R> {
 
     async fn append(&self, from: NodeId, append: Append) -> Result<PeerResponse, Refusal> {
         check::check_append(from, &append)?;
-        let request = AppendEntriesRequest::<TypeConfig<R>> {
+        let request = AppendEntriesRequest::<TypeConfig> {
             vote: append.vote.into(),
             prev_log_id: append.previous.map(LogId::from),
             entries: append
@@ -158,14 +158,14 @@ impl<R: Runtime> PeerServer<R> {
             return Ok(PeerResponse::SnapshotInstalled { vote });
         }
         let received = receiver.finish(from, transfer)?;
-        let snapshot = Snapshot::<TypeConfig<R>> {
+        let snapshot = Snapshot::<TypeConfig> {
             meta: received.meta,
             snapshot: Box::new(received.file),
         };
         let (raft, rivals) = (self.group.raft.clone(), Arc::clone(&self.rivals));
         // Installing may outlast the call. A task finishes it even if the call is cancelled, so
         // that the leader's retry finds the result instead of sending the snapshot again.
-        let installation = R::spawn(async move {
+        let installation = crate::spawn(async move {
             let installed = raft.install_full_snapshot(received.vote, snapshot).await;
             let vote = installed.map_err(|_| Refusal::Stopped)?.vote;
             // A later vote than the sender's means that openraft refused.
@@ -214,7 +214,7 @@ impl<R: Runtime> PeerServer<R> {
 #[path = "server_tests.rs"]
 mod tests;
 
-impl<R: Runtime> fmt::Debug for PeerServer<R> {
+impl fmt::Debug for PeerServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PeerServer")
             .field("group", &self.group)

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::TokioRuntime;
 use quorate_model::ids::Incarnation;
 use quorate_model::state::ClusterState;
 use quorate_raft_store::{MemoryEngine, SnapshotFile};
@@ -26,7 +25,7 @@ fn vote(term: u64) -> WireVote {
     }
 }
 
-async fn follower() -> Core<TokioRuntime> {
+async fn follower() -> Core {
     let node = NodeId::new(1);
     let config = CoreConfig::new(node, Incarnation::new(1), 0);
     let link = MemoryNetwork::default().link(node);
@@ -36,7 +35,7 @@ async fn follower() -> Core<TokioRuntime> {
     started.await.unwrap()
 }
 
-async fn ask(core: &Core<TokioRuntime>, request: PeerRequest) -> PeerResponse {
+async fn ask(core: &Core, request: PeerRequest) -> PeerResponse {
     let answer = core.handle(SENDER, request.encode()).await;
     PeerResponse::decode(&answer, LIMIT).unwrap()
 }
@@ -68,7 +67,7 @@ fn snapshot() -> (Vec<Bytes>, SnapshotBegin) {
     (chunks, begin)
 }
 
-async fn send_but_for_the_end(core: &Core<TokioRuntime>) {
+async fn send_but_for_the_end(core: &Core) {
     let (chunks, begin) = snapshot();
     let began = ask(core, PeerRequest::SnapshotBegin(begin)).await;
     assert_eq!(began, PeerResponse::SnapshotNext { index: 0 });

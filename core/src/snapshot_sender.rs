@@ -15,7 +15,7 @@ use openraft::error::{Fatal, StreamingError};
 use openraft::raft::SnapshotResponse;
 
 use crate::peer::{Peer, PeerError};
-use crate::types::{Runtime, TypeConfig, Vote};
+use crate::types::{TypeConfig, Vote};
 use crate::wire::message::{PeerRequest, PeerResponse, SnapshotBegin, SnapshotChunk};
 use crate::wire::raft::{WireSnapshotMeta, WireVote};
 
@@ -27,11 +27,11 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// it anew after its backoff.
 const ATTEMPTS: u32 = 3;
 
-pub(crate) async fn send<R: Runtime>(
+pub(crate) async fn send(
     peer: &Peer,
     vote: Vote,
-    snapshot: Snapshot<TypeConfig<R>>,
-) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig<R>, Fatal<u64>>> {
+    snapshot: Snapshot<TypeConfig>,
+) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
     let file = &snapshot.snapshot;
     let transfer = transfer_id(file.digest());
     let begin = PeerRequest::SnapshotBegin(SnapshotBegin {
@@ -96,8 +96,6 @@ fn transfer_id(digest: u128) -> u64 {
 /// Not a storage error to openraft, which would stop the leader: a snapshot
 /// that a newer one replaced is gone, and the next attempt sends that one. A
 /// disk that fails is reported by the store itself.
-fn unreadable<R: Runtime>(
-    error: &quorate_raft_store::StoreError,
-) -> StreamingError<TypeConfig<R>, Fatal<u64>> {
+fn unreadable(error: &quorate_raft_store::StoreError) -> StreamingError<TypeConfig, Fatal<u64>> {
     openraft::error::Unreachable::new(error).into()
 }

@@ -14,13 +14,12 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::group::Group;
-use crate::types::Runtime;
 
 const BETWEEN: Duration = Duration::from_millis(150);
 const GIVE_UP: Duration = Duration::from_secs(3);
 
 /// Serves requests to take over, one at a time, until the node stops.
-pub(crate) async fn run<R: Runtime>(group: Arc<Group<R>>, mut asked: mpsc::Receiver<NodeId>) {
+pub(crate) async fn run(group: Arc<Group>, mut asked: mpsc::Receiver<NodeId>) {
     let mut stop = group.watch_stop();
     loop {
         let from = tokio::select! {
@@ -36,7 +35,7 @@ pub(crate) async fn run<R: Runtime>(group: Arc<Group<R>>, mut asked: mpsc::Recei
     }
 }
 
-async fn take_over<R: Runtime>(group: &Group<R>, from: NodeId) {
+async fn take_over(group: &Group, from: NodeId) {
     let until = Instant::now() + GIVE_UP;
     while Instant::now() < until && !group.is_stopping() {
         let is_decided = group.leader().is_some_and(|leader| leader != from);

@@ -1,31 +1,22 @@
 //! The types that openraft is instantiated with.
 
-use std::cmp::Ordering;
-use std::fmt;
-use std::marker::PhantomData;
-
 use openraft::impls::OneshotResponder;
-use openraft::{
-    AsyncRuntime, EmptyNode, Entry, RaftTypeConfig, ServerState, TokioInstant, TokioRuntime,
-};
+use openraft::{EmptyNode, Entry, RaftTypeConfig, ServerState, TokioInstant};
 use quorate_model::reply::RequestOutcome;
 use quorate_raft_store::{Payload, SnapshotFile};
 
-/// Where tasks run and randomness comes from: tokio in production, the
-/// simulator's own in tests. Time is tokio's in both, paused in the simulator.
-pub trait Runtime: AsyncRuntime<Instant = TokioInstant> {}
+use crate::runtime::RaftRuntime;
 
-impl Runtime for TokioRuntime {}
-
-/// openraft's type parameters for a runtime `R`; never has a value that matters.
-pub struct TypeConfig<R>(PhantomData<fn() -> R>);
+/// openraft's type parameters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TypeConfig;
 
 /// What applying one entry answers: one outcome a request of its batch, none
 /// for an entry that is no batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcomes(pub Vec<RequestOutcome>);
 
-pub(crate) type Raft<R> = openraft::Raft<TypeConfig<R>>;
+pub(crate) type Raft = openraft::Raft<TypeConfig>;
 pub(crate) type LogId = openraft::LogId<u64>;
 pub(crate) type Vote = openraft::Vote<u64>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, EmptyNode>;
@@ -41,55 +32,13 @@ pub(crate) fn leader_of(metrics: &ServerMetrics) -> Option<u64> {
     leader.filter(|_| !is_me || metrics.state == ServerState::Leader)
 }
 
-impl<R: Runtime> RaftTypeConfig for TypeConfig<R> {
+impl RaftTypeConfig for TypeConfig {
     type D = Payload;
     type R = Outcomes;
     type NodeId = u64;
     type Node = EmptyNode;
     type Entry = Entry<Self>;
     type SnapshotData = SnapshotFile;
-    type AsyncRuntime = R;
+    type AsyncRuntime = RaftRuntime;
     type Responder = OneshotResponder<Self>;
-}
-
-// Written out because a derive would demand the same traits of `R`.
-
-impl<R> Clone for TypeConfig<R> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<R> Copy for TypeConfig<R> {}
-
-impl<R> Default for TypeConfig<R> {
-    fn default() -> Self {
-        Self(PhantomData)
-    }
-}
-
-impl<R> fmt::Debug for TypeConfig<R> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TypeConfig")
-    }
-}
-
-impl<R> PartialEq for TypeConfig<R> {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl<R> Eq for TypeConfig<R> {}
-
-impl<R> PartialOrd for TypeConfig<R> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<R> Ord for TypeConfig<R> {
-    fn cmp(&self, _: &Self) -> Ordering {
-        Ordering::Equal
-    }
 }

@@ -11,8 +11,7 @@ use quorate_admin::api::{
     Problem, RouteInfo, RoutePage, SessionInfo, WaitingInfo,
 };
 use quorate_admin::{ClientControl, Reply, Span};
-use quorate_core::{SystemClock, TokioRuntime, WallClock};
-use quorate_wiring::Member;
+use quorate_core::{SystemClock, WallClock};
 use quorate_model::RouteList;
 use quorate_model::ban::{Ban, BanSubject};
 use quorate_model::client_id::ClientId;
@@ -24,15 +23,16 @@ use quorate_model::ids::NodeId;
 use quorate_model::reply::{Rejection, Reply as Decision};
 use quorate_model::topic_filter::TopicFilter;
 use quorate_model::topic_name::TopicName;
+use quorate_wiring::Member;
 
 /// How long an operator waits for the cluster.
 const PATIENCE: Duration = Duration::from_secs(10);
 const WHO: &str = "see who is there: quorate client list; who is away: quorate session list";
 
-pub(crate) struct Clients(Member<TokioRuntime>);
+pub(crate) struct Clients(Member);
 
 impl Clients {
-    pub(crate) const fn new(member: Member<TokioRuntime>) -> Self {
+    pub(crate) const fn new(member: Member) -> Self {
         Self(member)
     }
 

@@ -10,12 +10,12 @@ use quorate_admin::api::{
 };
 use quorate_admin::{Check, ClientControl, Control, Metric, Reply};
 use quorate_conf::{Config, CoreAddress};
+use quorate_core::Role;
 use quorate_core::tier::{CoreNode, JoinOrder, Phase, Standing, Step};
-use quorate_core::{Role, TokioRuntime};
-use quorate_wiring::Member;
 use quorate_model::ids::{NodeId, Timestamp, TokenId};
 use quorate_model::node_name::NodeName;
 use quorate_model::token::{Token, TokenRole};
+use quorate_wiring::Member;
 use tokio::time::Instant;
 
 use crate::clients::Clients;
@@ -25,7 +25,7 @@ use crate::replicant_control::check_lease;
 use crate::{metrics, problems, status};
 
 pub(crate) struct NodeControl {
-    node: CoreNode<TokioRuntime>,
+    node: CoreNode,
     config: Config,
     broker: BrokerMetrics,
     clients: Clients,
@@ -34,7 +34,7 @@ pub(crate) struct NodeControl {
 
 impl NodeControl {
     pub(crate) fn new(
-        node: CoreNode<TokioRuntime>,
+        node: CoreNode,
         config: Config,
         broker: BrokerMetrics,
         discovery: Option<Arc<Discovery>>,

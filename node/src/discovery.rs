@@ -10,17 +10,17 @@ use futures::future::BoxFuture;
 use quorate_admin::Check;
 use quorate_admin::api::{DiscoveryStatus, FoundPlace};
 use quorate_conf::{Config, CoreAddress, DnsRecord, PodAddress, ServerUrl};
+use quorate_core::tier::Surroundings;
 use quorate_core::tier::{DiskError, Encounter, Lookout, Phase, Sought};
-use quorate_core::{Runtime, tier::Surroundings};
 use quorate_discovery::{
     AddressType, Dns, DnsConfig, Etcd, EtcdConfig, Files, Fixed, K8s, K8sConfig, Mcast,
     McastConfig, Own, RecordType, Search, SearchStatus, Server, Strategy,
 };
-use quorate_wiring::Member;
 use quorate_model::ids::ClusterId;
 use quorate_model::member::Roles;
 use quorate_transport::admission::MeetError;
 use quorate_transport::{CookieKey, VisitError};
+use quorate_wiring::Member;
 use tokio::sync::watch;
 
 use crate::machine::Machine;
@@ -61,7 +61,7 @@ impl Discovery {
     }
 
     /// Looks while the node wants it to, and in a hurry while it is in no cluster.
-    pub(crate) async fn follow<R: Runtime>(self: Arc<Self>, member: Member<R>) {
+    pub(crate) async fn follow(self: Arc<Self>, member: Member) {
         loop {
             let (is_inside, is_out) = match &member {
                 Member::Core(node) => {

@@ -6,17 +6,14 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use quorate_admin::Metric;
 use quorate_broker::Metrics as BrokerMetrics;
 use quorate_core::tier::CoreNode;
-use quorate_core::{CoreMetrics, Role, TokioRuntime};
+use quorate_core::{CoreMetrics, Role};
 use quorate_model::ids::{MessageNumber, Revision};
 use quorate_model::shard::FullDisk;
 use quorate_model::view::ClusterView;
 use quorate_replicant::{Replicant, Standing};
 
 /// Of what this node has: without a core or a broker, their metrics are not there.
-pub(crate) fn of_node(
-    node: &CoreNode<TokioRuntime>,
-    broker: Option<&BrokerMetrics>,
-) -> Vec<Metric> {
+pub(crate) fn of_node(node: &CoreNode, broker: Option<&BrokerMetrics>) -> Vec<Metric> {
     let mut metrics = vec![build_info(), refusals(node.refusals())];
     if let Some(core) = node.core() {
         metrics.extend(of_core(&core.metrics()));

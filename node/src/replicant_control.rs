@@ -11,8 +11,8 @@ use quorate_admin::api::{
 use quorate_admin::{Check, ClientControl, Control, Metric, Reply};
 use quorate_conf::Config;
 use quorate_core::tier::Sought;
-use quorate_wiring::Member;
 use quorate_replicant::{EnterError, Replicant, Standing};
+use quorate_wiring::Member;
 use tokio::time::Instant;
 
 use crate::clients::Clients;

@@ -10,7 +10,7 @@ use quorate_admin::{AdminSocket, Control, serve_tcp, serve_unix};
 use quorate_broker::{Neighbours, Tenure};
 use quorate_conf::{ByteSize, Config, HumanDuration, Isolation, Loaded};
 use quorate_core::tier::{Beginning, CoreNode, NodeError, NodeSettings, Surroundings};
-use quorate_core::{CoreConfig, MostWaiting, SystemClock, TokioRuntime};
+use quorate_core::{CoreConfig, MostWaiting, SystemClock};
 use quorate_model::member::Roles;
 use quorate_model::rules::AutocleanPolicy;
 use quorate_replicant::{Replicant, ReplicantSettings};
@@ -159,7 +159,7 @@ struct Parts {
 async fn start_member(
     config: &Config,
     parts: Parts,
-) -> Result<(Member<TokioRuntime>, Arc<dyn Control>), Problem> {
+) -> Result<(Member, Arc<dyn Control>), Problem> {
     let machine = Arc::clone(&parts.machine);
     // A port that is taken shows before a first start has chosen a name.
     let free = machine.bind().map(drop);

@@ -10,9 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use quorate_core::{
-    Core, CoreConfig, IoMode, Link, MemoryNetwork, NoObserver, SystemClock, TokioRuntime,
-};
+use quorate_core::{Core, CoreConfig, IoMode, Link, MemoryNetwork, NoObserver, SystemClock};
 use quorate_model::cluster::ClusterName;
 use quorate_model::command::Command;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
@@ -22,7 +20,7 @@ use quorate_model::reply::Reply;
 use quorate_model::topic_filter::TopicFilter;
 use quorate_raft_store::SledEngine;
 
-pub(crate) type BenchCore = Core<TokioRuntime>;
+pub(crate) type BenchCore = Core;
 
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
 /// Filters that a caller goes round in.

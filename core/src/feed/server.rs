@@ -20,7 +20,6 @@ use super::ring::Stretch;
 use super::transfers::Transfers;
 use crate::core::Core;
 use crate::metrics::Role;
-use crate::types::Runtime;
 
 /// How long a question may be held back when there is no news. Whoever hears nothing for
 /// longer takes the core for dead.
@@ -29,8 +28,8 @@ const HOLD: Duration = Duration::from_millis(300);
 /// A snapshot of so many takes a leader's time from those who wait for commits.
 const MANY_ROUTES: usize = 100_000;
 
-pub(crate) struct FeedServer<R: Runtime> {
-    core: Core<R>,
+pub(crate) struct FeedServer {
+    core: Core,
     log: Arc<FeedLog>,
     followers: Arc<Followers>,
     transfers: Transfers,
@@ -38,9 +37,9 @@ pub(crate) struct FeedServer<R: Runtime> {
     refusals: Arc<Refusals>,
 }
 
-impl<R: Runtime> FeedServer<R> {
+impl FeedServer {
     pub(crate) fn new(
-        core: Core<R>,
+        core: Core,
         log: Arc<FeedLog>,
         followers: Arc<Followers>,
         watermark: watch::Receiver<Revision>,

@@ -6,11 +6,10 @@ use tokio::sync::watch;
 
 use crate::group::Group;
 use crate::shard::machine::{self, ShardMachine};
-use crate::types::Runtime;
 
 /// Has a snapshot taken where the log may be cut, and cuts it there. Runs until the node stops.
-pub(super) async fn run<R: Runtime>(
-    group: Arc<Group<R>>,
+pub(super) async fn run(
+    group: Arc<Group>,
     machine: Arc<RwLock<ShardMachine>>,
     mut applied: watch::Receiver<u64>,
 ) {

@@ -23,7 +23,7 @@ use crate::replica::{Opening, Replica, Subject};
 use crate::shard::machine::{self, ShardMachine};
 use crate::shard::wanted::Wanted;
 use crate::shard::{Dealer, ShardLink, cutting};
-use crate::types::{Runtime, TypeConfig};
+use crate::types::TypeConfig;
 
 /// Cores whose slots are below it take turns in being the first to stand for election, so that
 /// the shards have different leaders.
@@ -36,13 +36,13 @@ const SEARCHED_BYTES: usize = 1 << 18;
 const PICKED_BYTES: usize = 1 << 20;
 
 /// One shard on this core. A handle; clones share it.
-pub(crate) struct Shard<R: Runtime> {
+pub(crate) struct Shard {
     pub(crate) number: u8,
-    pub(crate) replica: Replica<R>,
+    pub(crate) replica: Replica,
     pub(crate) dealer: Arc<Dealer>,
     machine: Arc<RwLock<ShardMachine>>,
     /// None after the end.
-    log: Arc<Mutex<Option<LogReader<TypeConfig<R>>>>>,
+    log: Arc<Mutex<Option<LogReader<TypeConfig>>>>,
 }
 
 /// What a shard has.
@@ -83,7 +83,7 @@ pub(crate) struct Stretch {
     entries: Vec<(u64, Bytes)>,
 }
 
-impl<R: Runtime> Shard<R> {
+impl Shard {
     /// `config` is that of the core.
     pub(crate) async fn start(
         number: u8,
@@ -128,7 +128,7 @@ impl<R: Runtime> Shard<R> {
         self.replica.shutdown().await;
     }
 
-    fn log(&self) -> MutexGuard<'_, Option<LogReader<TypeConfig<R>>>> {
+    fn log(&self) -> MutexGuard<'_, Option<LogReader<TypeConfig>>> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -369,7 +369,7 @@ impl Stretch {
     }
 }
 
-impl<R: Runtime> Clone for Shard<R> {
+impl Clone for Shard {
     fn clone(&self) -> Self {
         Self {
             number: self.number,
@@ -381,7 +381,7 @@ impl<R: Runtime> Clone for Shard<R> {
     }
 }
 
-impl<R: Runtime> fmt::Debug for Shard<R> {
+impl fmt::Debug for Shard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shard")
             .field("number", &self.number)

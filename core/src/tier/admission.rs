@@ -24,15 +24,14 @@ use crate::core::Core;
 use crate::tier::identity::oldest_authority;
 use crate::tier::node::World;
 use crate::tier::surroundings::FaultPoint;
-use crate::types::Runtime;
 
-pub(crate) struct Door<R: Runtime> {
-    pub(crate) core: Core<R>,
+pub(crate) struct Door {
+    pub(crate) core: Core,
     pub(crate) cluster: ClusterId,
     pub(crate) world: Arc<World>,
 }
 
-impl<R: Runtime> Door<R> {
+impl Door {
     fn timeout(&self) -> Duration {
         self.core.config().timing.admission_timeout
     }

@@ -12,7 +12,6 @@ use crate::tier::life::Life;
 use crate::tier::node::Inner;
 use crate::tier::surroundings::FaultPoint;
 use crate::tier::work::{Progress, Step, Work};
-use crate::types::Runtime;
 use quorate_model::control::{ControlAnswer, ControlRequest};
 use quorate_model::shard::LogLayout;
 
@@ -20,7 +19,7 @@ const WATCH: Duration = Duration::from_millis(100);
 
 /// From the new identity to the vote. Begins again at each start until it is
 /// through.
-pub(crate) async fn arrive<R: Runtime>(inner: Arc<Inner<R>>, life: Arc<Life<R>>) {
+pub(crate) async fn arrive(inner: Arc<Inner>, life: Arc<Life>) {
     show(&inner, Work::at(Step::CatchingUp));
     let incarnation = inner.identity().incarnation;
     let mut was_announced = false;
@@ -87,7 +86,7 @@ pub(crate) async fn arrive<R: Runtime>(inner: Arc<Inner<R>>, life: Arc<Life<R>>)
 }
 
 /// Why nobody gives this node what it needs, as far as it can know.
-fn obstacle<R: Runtime>(inner: &Inner<R>, life: &Life<R>, metrics: &CoreMetrics) -> Option<String> {
+fn obstacle(inner: &Inner, life: &Life, metrics: &CoreMetrics) -> Option<String> {
     if metrics.leader.is_some() {
         return None;
     }
@@ -100,7 +99,7 @@ fn obstacle<R: Runtime>(inner: &Inner<R>, life: &Life<R>, metrics: &CoreMetrics)
 }
 
 /// Once somebody has asked the node to leave, that is what is told.
-fn show<R: Runtime>(inner: &Inner<R>, next: Work) {
+fn show(inner: &Inner, next: Work) {
     inner.work.send_if_modified(|work| {
         let is_shown = work.as_ref().is_none_or(|work| work.step.is_joining());
         if is_shown {
@@ -111,7 +110,7 @@ fn show<R: Runtime>(inner: &Inner<R>, next: Work) {
 }
 
 /// How far the leader's log goes.
-async fn leaders_end<R: Runtime>(life: &Life<R>, metrics: &CoreMetrics) -> Option<u64> {
+async fn leaders_end(life: &Life, metrics: &CoreMetrics) -> Option<u64> {
     let leader = metrics.leader.filter(|leader| *leader != life.node)?;
     let request = ControlRequest::Report;
     match control::ask(&life.transport, leader, &request, REPORT_TIMEOUT).await {

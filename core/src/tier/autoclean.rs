@@ -14,13 +14,12 @@ use crate::clock::WallClock;
 use crate::metrics::Role;
 use crate::tier::common_time::CommonTime;
 use crate::tier::control::Control;
-use crate::types::Runtime;
 
 /// Nodes are forgotten after minutes at the earliest.
 const LOOK: Duration = Duration::from_secs(1);
 
-struct Cleaner<R: Runtime> {
-    control: Arc<Control<R>>,
+struct Cleaner {
+    control: Arc<Control>,
     time: Arc<CommonTime>,
     policy: AutocleanPolicy,
     /// Since when this core leads.
@@ -30,7 +29,7 @@ struct Cleaner<R: Runtime> {
     silent: BTreeMap<NodeId, Instant>,
 }
 
-pub(crate) async fn run<R: Runtime>(control: Arc<Control<R>>, time: Arc<CommonTime>) {
+pub(crate) async fn run(control: Arc<Control>, time: Arc<CommonTime>) {
     let policy = control.core.config().autoclean;
     if policy == AutocleanPolicy::NEVER {
         return;
@@ -53,7 +52,7 @@ pub(crate) async fn run<R: Runtime>(control: Arc<Control<R>>, time: Arc<CommonTi
     }
 }
 
-impl<R: Runtime> Cleaner<R> {
+impl Cleaner {
     async fn look(&mut self) {
         self.led.get_or_insert_with(Instant::now);
         self.listen().await;

@@ -32,7 +32,6 @@ use crate::tier::node::{CoreNode, Inner};
 use crate::tier::node_error::NodeError;
 use crate::tier::queries::QueryError;
 use crate::tier::surroundings::FaultPoint;
-use crate::types::Runtime;
 
 /// What is to be done about a node's credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +67,7 @@ fn due(stored: &StoredCredentials, known: &[(u32, Vec<u8>)], now: Timestamp) -> 
 }
 
 /// Keeps this node's credentials as they should be.
-pub(crate) async fn keep<R: Runtime>(inner: Arc<Inner<R>>, life: Arc<Life<R>>) {
+pub(crate) async fn keep(inner: Arc<Inner>, life: Arc<Life>) {
     if inner.world.settings.pki.is_some() {
         // The operator renews those.
         return;
@@ -104,8 +103,8 @@ pub(crate) async fn keep<R: Runtime>(inner: Arc<Inner<R>>, life: Arc<Life<R>>) {
 
 /// What a replicant's credentials lack, by those of this core: it takes the certificate of
 /// an authority when the cores do.
-pub(crate) fn certify<R: Runtime>(
-    control: &Control<R>,
+pub(crate) fn certify(
+    control: &Control,
     node: NodeId,
     held: &Held,
 ) -> Result<Option<Certified>, String> {
@@ -147,7 +146,7 @@ fn is_untimely(issued: Timestamp, now: Timestamp) -> bool {
 
 /// Whether every other core, and every replicant that is there, says that it trusts the
 /// newest authority.
-async fn is_trusted_by_all<R: Runtime>(life: &Life<R>, known: &[(u32, Vec<u8>)]) -> bool {
+async fn is_trusted_by_all(life: &Life, known: &[(u32, Vec<u8>)]) -> bool {
     let newest = known.last().map_or(0, |(serial, _)| *serial);
     let others = life.core.read_stale(|state| {
         let members = state.view().members();
@@ -165,9 +164,9 @@ async fn is_trusted_by_all<R: Runtime>(life: &Life<R>, known: &[(u32, Vec<u8>)])
     true
 }
 
-async fn trust<R: Runtime>(
-    inner: &Arc<Inner<R>>,
-    life: &Life<R>,
+async fn trust(
+    inner: &Arc<Inner>,
+    life: &Life,
     membership: &Membership,
     known: Vec<(u32, Vec<u8>)>,
 ) -> Result<(), NodeError> {
@@ -177,9 +176,9 @@ async fn trust<R: Runtime>(
     put(inner, life, credentials).await
 }
 
-async fn renew<R: Runtime>(
-    inner: &Arc<Inner<R>>,
-    life: &Life<R>,
+async fn renew(
+    inner: &Arc<Inner>,
+    life: &Life,
     membership: &Membership,
     known: Vec<(u32, Vec<u8>)>,
     signer: u32,
@@ -208,9 +207,9 @@ fn with_signer_first(mut known: Vec<(u32, Vec<u8>)>, signer: u32) -> Vec<(u32, V
     known
 }
 
-async fn put<R: Runtime>(
-    inner: &Arc<Inner<R>>,
-    life: &Life<R>,
+async fn put(
+    inner: &Arc<Inner>,
+    life: &Life,
     credentials: StoredCredentials,
 ) -> Result<(), NodeError> {
     let loaded = credentials.load()?;
@@ -230,7 +229,7 @@ async fn put<R: Runtime>(
     Ok(())
 }
 
-impl<R: Runtime> CoreNode<R> {
+impl CoreNode {
     /// Makes a new authority. Once all cores have heard of it, each takes a
     /// certificate of it; the old one is trusted until
     /// [`CoreNode::finish_rotation`].

@@ -16,7 +16,6 @@ use tokio::time::Instant;
 use crate::clock::WallClock;
 use crate::config::millis;
 use crate::tier::control::{Control, REPORT_TIMEOUT, ask};
-use crate::types::Runtime;
 
 /// How far a clock is off by then that was right the last time is not worth a word.
 const ASK_EVERY: Duration = Duration::from_secs(5);
@@ -41,7 +40,7 @@ impl CommonTime {
     }
 
     /// Asks the other voters again and again.
-    pub(crate) async fn follow<R: Runtime>(self: Arc<Self>, control: Arc<Control<R>>) {
+    pub(crate) async fn follow(self: Arc<Self>, control: Arc<Control>) {
         loop {
             let voters = control.core.metrics().voters;
             let others = voters.iter().filter(|voter| **voter != control.core.node());
@@ -81,7 +80,7 @@ fn at(now: Instant, (since, time): Heard) -> Timestamp {
     time.plus_millis(millis(now.saturating_duration_since(since)))
 }
 
-async fn ask_time<R: Runtime>(control: &Control<R>, node: NodeId) -> Option<Heard> {
+async fn ask_time(control: &Control, node: NodeId) -> Option<Heard> {
     let transport = control.transport.get()?;
     match ask(transport, node, &ControlRequest::Time, REPORT_TIMEOUT).await {
         Ok(ControlAnswer::Time(time)) => Some((Instant::now(), time)),

@@ -29,7 +29,6 @@ use crate::tier::leases::Leases;
 use crate::tier::session_list::{self, Listed};
 use crate::tier::shards::{self, Shards};
 use crate::tier::surroundings::{FaultPoint, Surroundings};
-use crate::types::Runtime;
 
 /// A core that does not answer within this is taken for dead, when it is about
 /// leaving, and says nothing, when it is about showing.
@@ -44,8 +43,8 @@ const HOLD: Duration = Duration::from_secs(1);
 /// Shorter than whoever waits for it has.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) struct Control<R: Runtime> {
-    pub(crate) core: Core<R>,
+pub(crate) struct Control {
+    pub(crate) core: Core,
     pub(crate) name: NodeName,
     pub(crate) version: String,
     /// The serials of the authority that signed this node's certificate, and of
@@ -57,11 +56,11 @@ pub(crate) struct Control<R: Runtime> {
     pub(crate) clients: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
     pub(crate) courier: Arc<dyn Courier>,
     pub(crate) leases: Leases,
-    pub(crate) shards: Arc<Shards<R>>,
+    pub(crate) shards: Arc<Shards>,
     pub(crate) clock: Arc<dyn WallClock>,
 }
 
-impl<R: Runtime> Control<R> {
+impl Control {
     pub(crate) async fn answer(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
         let answer = match ControlRequest::decode(request) {
             Ok(request) if !self.may_ask(from, &request) => {

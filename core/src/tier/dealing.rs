@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use crate::shard::{Deck, Shard, SharedDeck};
 use crate::tier::control::Control;
 use crate::tier::log_server::{HOLD, SEARCH, unreadable};
-use crate::types::Runtime;
 
 /// How long another core may take: it holds a question back when there is no news.
 const RELAY: Duration = Duration::from_millis(800);
@@ -39,9 +38,9 @@ const NOTED_BYTES: usize = 1 << 20;
 
 /// What there is for the members that a group has at a node. `is_passed_on` if another core could not
 /// say.
-pub(crate) async fn take<R: Runtime>(
-    control: &Control<R>,
-    shard: &Shard<R>,
+pub(crate) async fn take(
+    control: &Control,
+    shard: &Shard,
     take: Take,
     is_passed_on: bool,
 ) -> Result<LogAnswer, FeedRefusal> {
@@ -65,7 +64,7 @@ pub(crate) async fn take<R: Runtime>(
 }
 
 /// It may have been voted out, or know less than nodes have got from the leader before.
-async fn confirm<R: Runtime>(shard: &Shard<R>) -> Result<(), FeedRefusal> {
+async fn confirm(shard: &Shard) -> Result<(), FeedRefusal> {
     let confirmed = tokio::time::timeout(CONFIRM, shard.replica.confirm_lead());
     match confirmed.await {
         Ok(Ok(())) => Ok(()),
@@ -73,9 +72,9 @@ async fn confirm<R: Runtime>(shard: &Shard<R>) -> Result<(), FeedRefusal> {
     }
 }
 
-async fn deal<R: Runtime>(
-    control: &Control<R>,
-    shard: &Shard<R>,
+async fn deal(
+    control: &Control,
+    shard: &Shard,
     term: u64,
     take: &Take,
 ) -> Result<Dealt, FeedRefusal> {
@@ -148,9 +147,9 @@ async fn deal<R: Runtime>(
     }
 }
 
-async fn deck<R: Runtime>(
-    control: &Control<R>,
-    shard: &Shard<R>,
+async fn deck(
+    control: &Control,
+    shard: &Shard,
     term: u64,
     group: &TopicFilter,
 ) -> Result<SharedDeck, FeedRefusal> {
@@ -167,11 +166,7 @@ async fn deck<R: Runtime>(
 
 /// Begins a term, in which nodes have some time to say what they have. What the last leader has noted is
 /// known then.
-async fn lead<R: Runtime>(
-    control: &Control<R>,
-    shard: &Shard<R>,
-    term: u64,
-) -> Result<(), FeedRefusal> {
+async fn lead(control: &Control, shard: &Shard, term: u64) -> Result<(), FeedRefusal> {
     if !shard.dealer.leads(term) {
         confirm(shard).await?;
         let known = control.core.read_within(CONFIRM, |_| ()).await;
@@ -181,7 +176,7 @@ async fn lead<R: Runtime>(
 }
 
 /// The nodes that have subscribers in the group.
-fn members_of<R: Runtime>(control: &Control<R>, group: &TopicFilter) -> Vec<NodeId> {
+fn members_of(control: &Control, group: &TopicFilter) -> Vec<NodeId> {
     let members = control.core.read_stale(|state| {
         let view = state.view();
         let nodes = view.members().filter(|member| member.is_up());
@@ -191,9 +186,9 @@ fn members_of<R: Runtime>(control: &Control<R>, group: &TopicFilter) -> Vec<Node
     members.value
 }
 
-async fn pick<R: Runtime>(
-    control: &Control<R>,
-    shard: &Shard<R>,
+async fn pick(
+    control: &Control,
+    shard: &Shard,
     deck: &mut Deck,
     (from, is_back): (MessageNumber, bool),
     take: &Take,
@@ -209,7 +204,7 @@ async fn pick<R: Runtime>(
 }
 
 /// Runs as long as the life does.
-pub(crate) async fn run<R: Runtime>(control: Arc<Control<R>>, shard: Shard<R>) {
+pub(crate) async fn run(control: Arc<Control>, shard: Shard) {
     loop {
         tokio::time::sleep(NOTE).await;
         let Some(term) = shard.replica.led_term() else {

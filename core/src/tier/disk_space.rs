@@ -10,7 +10,6 @@ use quorate_model::shard::FullDisk;
 
 use crate::metrics::Role;
 use crate::tier::control::Control;
-use crate::types::Runtime;
 
 const LOOK: Duration = Duration::from_secs(1);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,7 +19,7 @@ const UNANSWERED: u32 = 5;
 
 /// Has the cluster forget what a core has said that is gone: nobody else would, and the others have
 /// room. If it comes back, it says so again. Runs as long as the life does.
-pub(crate) async fn forget_the_silent<R: Runtime>(control: Arc<Control<R>>) {
+pub(crate) async fn forget_the_silent(control: Arc<Control>) {
     let mut unanswered = BTreeMap::<NodeId, u32>::new();
     loop {
         tokio::time::sleep(LOOK).await;
@@ -51,7 +50,7 @@ pub(crate) async fn forget_the_silent<R: Runtime>(control: Arc<Control<R>>) {
 }
 
 /// Runs as long as the life does.
-pub(crate) async fn watch<R: Runtime>(control: Arc<Control<R>>) {
+pub(crate) async fn watch(control: Arc<Control>) {
     let Some(least) = control.core.config().min_free_disk else {
         return;
     };

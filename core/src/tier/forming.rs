@@ -24,7 +24,6 @@ use crate::tier::life::Life;
 use crate::tier::node::{CoreNode, Inner};
 use crate::tier::node_error::NodeError;
 use crate::tier::surroundings::{DiskError, FaultPoint};
-use crate::types::Runtime;
 
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -45,7 +44,7 @@ pub enum InitError {
     Node(#[from] NodeError),
 }
 
-impl<R: Runtime> CoreNode<R> {
+impl CoreNode {
     /// Forms a cluster of this node alone; returns when it is formed.
     pub async fn init(&self) -> Result<(), InitError> {
         let node = self.clone();
@@ -109,7 +108,7 @@ impl<R: Runtime> CoreNode<R> {
     }
 }
 
-impl<R: Runtime> Inner<R> {
+impl Inner {
     /// Has this cluster remembered as the one, if anything outside does that; or says why it is not.
     pub(crate) async fn claim(
         self: &Arc<Self>,
@@ -128,9 +127,9 @@ impl<R: Runtime> Inner<R> {
 }
 
 /// Runs until the cluster is formed.
-pub(crate) async fn run<R: Runtime>(
-    inner: Arc<Inner<R>>,
-    life: Arc<Life<R>>,
+pub(crate) async fn run(
+    inner: Arc<Inner>,
+    life: Arc<Life>,
     membership: Membership,
     key: SecretKey,
 ) {
@@ -177,8 +176,8 @@ pub(crate) async fn run<R: Runtime>(
 }
 
 /// In one request: a cluster without an authority never is.
-fn first_commands<R: Runtime>(
-    inner: &Inner<R>,
+fn first_commands(
+    inner: &Inner,
     membership: &Membership,
     key: &SecretKey,
 ) -> Result<Vec<Command>, AuthorityError> {

@@ -19,7 +19,6 @@ use crate::metrics::Role;
 use crate::shard::{Holdings, Shard, Wanted};
 use crate::tier::control::Control;
 use crate::tier::passing;
-use crate::types::Runtime;
 
 const LOOK: Duration = Duration::from_secs(2);
 const CONFIRM: Duration = Duration::from_secs(3);
@@ -36,7 +35,7 @@ const MOST_SETTLED: usize = 100_000;
 const SAID_AGAIN: Duration = Duration::from_secs(60);
 
 /// Runs as long as the life does.
-pub(crate) async fn run<R: Runtime>(control: Arc<Control<R>>, shard: Shard<R>) {
+pub(crate) async fn run(control: Arc<Control>, shard: Shard) {
     let config = control.core.config();
     let (max_age, Some(limit_bytes)) = (config.max_message_age, config.max_log_bytes) else {
         return;
@@ -108,9 +107,9 @@ type Settled = BTreeMap<ClientId, (Epoch, MessageNumber)>;
 
 /// Has the sessions of clients that are away go past what they do not want, so that it is not kept
 /// for them.
-async fn pass_over<R: Runtime>(
-    control: &Control<R>,
-    shard: &Shard<R>,
+async fn pass_over(
+    control: &Control,
+    shard: &Shard,
     needs: &(KeptSessions, Revision),
     end: MessageNumber,
     settled: &mut Settled,
@@ -183,8 +182,8 @@ struct Lost {
 
 impl Lost {
     /// If all messages before that one go.
-    async fn count<R: Runtime>(
-        shard: &Shard<R>,
+    async fn count(
+        shard: &Shard,
         sessions: &KeptSessions,
         known: Revision,
         before: MessageNumber,

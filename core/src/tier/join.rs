@@ -27,7 +27,6 @@ use crate::tier::node::{CoreNode, Inner, NodeSettings};
 use crate::tier::node_error::NodeError;
 use crate::tier::surroundings::FaultPoint;
 use crate::tier::work::{Step, Work};
-use crate::types::Runtime;
 
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -44,7 +43,7 @@ pub struct JoinOrder {
     pub may_wipe: bool,
 }
 
-impl<R: Runtime> CoreNode<R> {
+impl CoreNode {
     /// Begins to join, when nothing speaks against it here; [`CoreNode::watch_work`]
     /// tells how it goes on. While a join is unanswered, what is ordered is added to
     /// it: another core to ask, another token, the leave to wipe.
@@ -166,7 +165,7 @@ fn candidate(settings: &NodeSettings, pending: &PendingJoin) -> Result<Candidate
 }
 
 /// Asks one after the other until there is an answer.
-pub(crate) async fn run<R: Runtime>(inner: Arc<Inner<R>>, node: NodeId) {
+pub(crate) async fn run(inner: Arc<Inner>, node: NodeId) {
     let mut turn = 0;
     // A core has said that it may let this node in later. Then it ends nothing that
     // another one cannot be reached.
@@ -213,7 +212,7 @@ pub(crate) async fn run<R: Runtime>(inner: Arc<Inner<R>>, node: NodeId) {
     }
 }
 
-impl<R: Runtime> Inner<R> {
+impl Inner {
     fn pending(&self, node: NodeId) -> Option<PendingJoin> {
         self.identity()
             .joining

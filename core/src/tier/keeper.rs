@@ -24,7 +24,6 @@ use crate::tier::control::Control;
 use crate::tier::names::name_or_id;
 use crate::tier::shards;
 use crate::tier::surroundings::FaultPoint;
-use crate::types::Runtime;
 
 /// How often the leader looks when nothing tells it to.
 const ROUND: Duration = Duration::from_millis(500);
@@ -34,13 +33,13 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const CAUGHT_UP_ENTRIES: u64 = 32;
 
 /// The group that is kept.
-pub(crate) enum Kept<R: Runtime> {
+pub(crate) enum Kept {
     Cluster,
-    Shard(Shard<R>),
+    Shard(Shard),
 }
 
-impl<R: Runtime> Kept<R> {
-    fn replica<'a>(&'a self, control: &'a Control<R>) -> &'a Replica<R> {
+impl Kept {
+    fn replica<'a>(&'a self, control: &'a Control) -> &'a Replica {
         match self {
             Self::Cluster => control.core.replica(),
             Self::Shard(shard) => &shard.replica,
@@ -49,7 +48,7 @@ impl<R: Runtime> Kept<R> {
 
     /// By whom the group goes. For a shard, who is to leave is gone already. Its leader may know
     /// less than others of the members: it asks, and has none if there is no answer.
-    async fn members(&self, control: &Control<R>) -> Vec<Member> {
+    async fn members(&self, control: &Control) -> Vec<Member> {
         let core = &control.core;
         match self {
             Self::Cluster => {
@@ -67,11 +66,7 @@ impl<R: Runtime> Kept<R> {
     }
 }
 
-pub(crate) async fn run<R: Runtime>(
-    control: Arc<Control<R>>,
-    kept: Kept<R>,
-    mut changed: watch::Receiver<u64>,
-) {
+pub(crate) async fn run(control: Arc<Control>, kept: Kept, mut changed: watch::Receiver<u64>) {
     loop {
         let pause = match round(&control, &kept).await {
             Round::Done => Duration::ZERO,
@@ -95,7 +90,7 @@ enum Round {
     Done,
 }
 
-async fn round<R: Runtime>(control: &Control<R>, kept: &Kept<R>) -> Round {
+async fn round(control: &Control, kept: &Kept) -> Round {
     let metrics = kept.replica(control).metrics();
     if metrics.role != Role::Leader {
         return Round::Nothing;
@@ -162,8 +157,8 @@ async fn round<R: Runtime>(control: &Control<R>, kept: &Kept<R>) -> Round {
 }
 
 /// Whether the core is there, and so is another one that is about to get its vote.
-async fn has_successor<R: Runtime>(
-    control: &Control<R>,
+async fn has_successor(
+    control: &Control,
     members: &[Member],
     tier: &RaftTier,
     leaver: NodeId,
@@ -182,10 +177,7 @@ async fn has_successor<R: Runtime>(
     false
 }
 
-pub(super) async fn most_answer<R: Runtime>(
-    control: &Control<R>,
-    voters: &BTreeSet<NodeId>,
-) -> bool {
+pub(super) async fn most_answer(control: &Control, voters: &BTreeSet<NodeId>) -> bool {
     let mut count = 0;
     for voter in voters {
         count += usize::from(answers(control, *voter).await);
@@ -193,7 +185,7 @@ pub(super) async fn most_answer<R: Runtime>(
     count > voters.len() / 2
 }
 
-async fn answers<R: Runtime>(control: &Control<R>, node: NodeId) -> bool {
+async fn answers(control: &Control, node: NodeId) -> bool {
     node == control.core.node() || control.ask_report(node).await.is_some()
 }
 
@@ -202,7 +194,7 @@ fn wanted(members: &[Member]) -> usize {
     members.iter().filter(is_wanted).count()
 }
 
-fn in_words<R: Runtime>(core: &Core<R>, step: &TierStep) -> String {
+fn in_words(core: &Core, step: &TierStep) -> String {
     let told = core.read_stale(|state| {
         let name = |node: &NodeId| name_or_id(state, *node);
         match step {
@@ -220,7 +212,7 @@ fn in_words<R: Runtime>(core: &Core<R>, step: &TierStep) -> String {
     told.value
 }
 
-async fn take<R: Runtime>(control: &Control<R>, kept: &Kept<R>, step: TierStep) -> Round {
+async fn take(control: &Control, kept: &Kept, step: TierStep) -> Round {
     let core = &control.core;
     let what = in_words(core, &step);
     match kept {
@@ -255,12 +247,12 @@ async fn take<R: Runtime>(control: &Control<R>, kept: &Kept<R>, step: TierStep) 
     }
 }
 
-fn is_core<R: Runtime>(core: &Core<R>, node: NodeId) -> bool {
+fn is_core(core: &Core, node: NodeId) -> bool {
     let member = core.read_stale(|state| state.view().member(node).map(|it| it.roles));
     member.value.is_some_and(|roles| roles.is_core())
 }
 
-async fn remove<R: Runtime>(core: &Core<R>, node: NodeId) -> Round {
+async fn remove(core: &Core, node: NodeId) -> Round {
     let command = Command::RemoveMember { node };
     match core.propose_within(command, COMMIT_TIMEOUT).await {
         Ok(committed) => match committed.reply.granted() {

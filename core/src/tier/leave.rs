@@ -24,7 +24,6 @@ use crate::tier::outlook::Outlook;
 use crate::tier::surroundings::FaultPoint;
 use crate::tier::work::{Step, Work, WorkError};
 use crate::tier::{admission, control};
-use crate::types::Runtime;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(200);
@@ -53,7 +52,7 @@ pub enum LeaveError {
     Node(String),
 }
 
-impl<R: Runtime> CoreNode<R> {
+impl CoreNode {
     /// Begins to leave, if the cluster allows it; [`CoreNode::watch_work`] tells
     /// how it goes on.
     pub async fn leave(&self) -> Result<(), LeaveError> {
@@ -150,7 +149,7 @@ impl<R: Runtime> CoreNode<R> {
     }
 }
 
-impl<R: Runtime> CoreNode<R> {
+impl CoreNode {
     /// Says at once, with the numbers, what would only be found out by waiting.
     async fn check_quorum(&self) -> Result<(), LeaveError> {
         let status = self.status().await.ok_or(LeaveError::NotInCluster)?;
@@ -168,7 +167,7 @@ impl<R: Runtime> CoreNode<R> {
     }
 }
 
-fn find<R: Runtime>(life: &Life<R>, name: &NodeName) -> Option<NodeId> {
+fn find(life: &Life, name: &NodeName) -> Option<NodeId> {
     let found = life.core.read_stale(|state| {
         let mut members = state.view().members();
         members
@@ -178,8 +177,8 @@ fn find<R: Runtime>(life: &Life<R>, name: &NodeName) -> Option<NodeId> {
     found.value
 }
 
-impl<R: Runtime> Inner<R> {
-    async fn take_leave(self: &Arc<Self>, life: &Arc<Life<R>>) -> Result<String, LeaveError> {
+impl Inner {
+    async fn take_leave(self: &Arc<Self>, life: &Arc<Life>) -> Result<String, LeaveError> {
         let node = life.node;
         let until = Instant::now() + life.core.config().timing.leave_timeout;
         let mut is_granted = false;
@@ -217,7 +216,7 @@ impl<R: Runtime> Inner<R> {
     /// Leaves a cluster that this node has been admitted to and has not arrived in. It
     /// knows no leader, and there may be nobody left to ask: then it goes by itself,
     /// as a machine that is lost does.
-    async fn turn_back(self: &Arc<Self>, life: &Arc<Life<R>>) -> Result<String, LeaveError> {
+    async fn turn_back(self: &Arc<Self>, life: &Arc<Life>) -> Result<String, LeaveError> {
         let until = Instant::now() + life.core.config().timing.join_abort_timeout;
         let mut was_answered = false;
         loop {
@@ -258,7 +257,7 @@ impl<R: Runtime> Inner<R> {
     }
 
     /// Asks every core that this node knows to let it go; what those say that answer.
-    async fn ask_out(&self, life: &Life<R>) -> Vec<ControlAnswer> {
+    async fn ask_out(&self, life: &Life) -> Vec<ControlAnswer> {
         let node = life.node;
         let identity = self.identity();
         let kept = identity.membership().map(|it| it.peers.clone());
@@ -275,7 +274,7 @@ impl<R: Runtime> Inner<R> {
     }
 
     /// Waits a while for the removal to show here.
-    async fn removed_in(&self, life: &Arc<Life<R>>, until: Instant) -> bool {
+    async fn removed_in(&self, life: &Arc<Life>, until: Instant) -> bool {
         let mut outlook = life.outlook.clone();
         let pause = (Instant::now() + 5 * PAUSE).min(until.max(Instant::now() + PAUSE));
         let removed = outlook.wait_for(|outlook| *outlook == Outlook::Removed);
@@ -284,7 +283,7 @@ impl<R: Runtime> Inner<R> {
 }
 
 /// Has another core take the lead, the one that waits least for its elections.
-async fn hand_over<R: Runtime>(life: &Arc<Life<R>>) {
+async fn hand_over(life: &Arc<Life>) {
     let _yielding = life.core.yield_lead();
     let metrics = life.core.metrics();
     let mut others: Vec<(u32, NodeId)> = life
@@ -320,8 +319,8 @@ async fn hand_over<R: Runtime>(life: &Arc<Life<R>>) {
 }
 
 /// Asks whoever leads, until somebody decides or time is up.
-pub(crate) async fn ask_leader<R: Runtime>(
-    life: &Arc<Life<R>>,
+pub(crate) async fn ask_leader(
+    life: &Arc<Life>,
     request: &ControlRequest,
     until: Instant,
 ) -> Result<ControlAnswer, LeaveError> {

@@ -35,19 +35,18 @@ use crate::tier::pulse::Pulse;
 use crate::tier::roster::Roster;
 use crate::tier::shards::Shards;
 use crate::tier::{autoclean, disk_space, keeper, overflow, wills};
-use crate::types::Runtime;
 
 pub(crate) const GOODBYE: Duration = Duration::from_secs(1);
 pub(crate) const ANNOUNCE_PAUSE: Duration = Duration::from_millis(200);
 
-pub(crate) struct Life<R: Runtime> {
+pub(crate) struct Life {
     pub(crate) node: NodeId,
-    pub(crate) core: Core<R>,
+    pub(crate) core: Core,
     pub(crate) transport: Transport,
-    pub(crate) control: Arc<Control<R>>,
+    pub(crate) control: Arc<Control>,
     pub(crate) roster: Arc<Roster>,
     pub(crate) directory: Arc<PeerDirectory>,
-    pub(crate) shards: Arc<Shards<R>>,
+    pub(crate) shards: Arc<Shards>,
     pub(crate) time: Arc<CommonTime>,
     /// All nodes that serve clients have heeded that much.
     pub(crate) watermark: watch::Receiver<Revision>,
@@ -55,7 +54,7 @@ pub(crate) struct Life<R: Runtime> {
     pub(crate) serves_until: watch::Receiver<Option<Instant>>,
     pub(crate) outlook: watch::Receiver<Outlook>,
     stop: watch::Sender<bool>,
-    tasks: tokio::sync::Mutex<Vec<R::JoinHandle<()>>>,
+    tasks: tokio::sync::Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
 
 /// What a node has told the cluster of its clients holds for a life, and until the node gets a
@@ -66,7 +65,7 @@ pub struct Stand {
     snapshots: u64,
 }
 
-impl<R: Runtime> Life<R> {
+impl Life {
     pub(crate) async fn begin(
         world: &Arc<World>,
         membership: &Membership,
@@ -101,7 +100,7 @@ impl<R: Runtime> Life<R> {
         let time = (!has_promised).then(|| world.clock.now());
         let time = Arc::new(CommonTime::new(time));
         let link = Arc::<LateLink>::default();
-        let core = Core::<R>::start(
+        let core = Core::start(
             (world.settings.tune)(config),
             world.open_store(node)?,
             world.surroundings.io_mode(),
@@ -223,7 +222,7 @@ impl<R: Runtime> Life<R> {
     /// A task that ends with this life.
     pub(crate) async fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut stop = self.stop.subscribe();
-        let task = R::spawn(async move {
+        let task = crate::spawn(async move {
             tokio::select! {
                 biased;
                 // A closed channel means that the life is over.
@@ -247,11 +246,11 @@ impl<R: Runtime> Life<R> {
     }
 }
 
-fn start_transport<R: Runtime>(
+fn start_transport(
     world: &Arc<World>,
     membership: &Membership,
     incarnation: Incarnation,
-    (socket, directory, services): (Arc<dyn AsyncUdpSocket>, Arc<PeerDirectory>, Services<R>),
+    (socket, directory, services): (Arc<dyn AsyncUdpSocket>, Arc<PeerDirectory>, Services),
 ) -> Result<Transport, NodeError> {
     let settings = &world.settings;
     let transport = Transport::start(Parts {
@@ -281,25 +280,21 @@ fn start_transport<R: Runtime>(
 
 /// Lets a core that this node knows know where this node is: its own attempts
 /// may go to an address of before, and pause after they failed.
-async fn introduce<R: Runtime>(
-    control: Arc<Control<R>>,
-    directory: Arc<PeerDirectory>,
-    to: NodeId,
-) {
+async fn introduce(control: Arc<Control>, directory: Arc<PeerDirectory>, to: NodeId) {
     while control.ask_report(to).await.is_none() && directory.entry(to).is_some() {
         tokio::time::sleep(ANNOUNCE_PAUSE).await;
     }
 }
 
 /// What others ask of this node.
-struct Services<R: Runtime> {
-    door: Arc<Door<R>>,
-    control: Arc<Control<R>>,
-    feed: Arc<FeedServer<R>>,
+struct Services {
+    door: Arc<Door>,
+    control: Arc<Control>,
+    feed: Arc<FeedServer>,
     courier: Arc<dyn Courier>,
 }
 
-impl<R: Runtime> Serve for Services<R> {
+impl Serve for Services {
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         match (caller, service) {
             (Caller::Node(peer), Service::Raft) => {
@@ -372,7 +367,7 @@ impl Link for LateLink {
     }
 }
 
-impl<R: Runtime> std::fmt::Debug for Life<R> {
+impl std::fmt::Debug for Life {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Life")
             .field("node", &self.node)

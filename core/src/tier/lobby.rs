@@ -22,11 +22,10 @@ use crate::tier::life::GOODBYE;
 use crate::tier::node::{Inner, World};
 use crate::tier::node_error::NodeError;
 use crate::tier::surroundings::{DiskError, FaultPoint};
-use crate::types::Runtime;
 
-struct Lobby<R: Runtime>(Arc<Inner<R>>);
+struct Lobby(Arc<Inner>);
 
-impl<R: Runtime> Inner<R> {
+impl Inner {
     /// Until the node is in a cluster, which has a door of its own. Nothing is done if it is open.
     pub(crate) async fn open_lobby(self: &Arc<Self>) -> Result<(), NodeError> {
         let _changing = self.changing.lock().await;
@@ -136,7 +135,7 @@ impl<R: Runtime> Inner<R> {
     }
 }
 
-impl<R: Runtime> Lobby<R> {
+impl Lobby {
     async fn answer(&self, session: &SessionBinding, request: &[u8]) -> Bytes {
         let Ok(question) = Question::decode(request) else {
             return AdmissionAnswer::Refused(refusal_for(request)).encode();
@@ -201,7 +200,7 @@ impl World {
     }
 }
 
-impl<R: Runtime> Serve for Lobby<R> {
+impl Serve for Lobby {
     fn serve(&self, caller: Caller, _: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         let lobby = Self(Arc::clone(&self.0));
         async move {

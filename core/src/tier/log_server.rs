@@ -23,7 +23,6 @@ use crate::tier::control::Control;
 use crate::tier::dealing;
 use crate::tier::life::Life;
 use crate::tier::node::CoreNode;
-use crate::types::Runtime;
 
 /// How long a question may be held back when there is no news.
 pub(crate) const HOLD: Duration = Duration::from_millis(500);
@@ -40,12 +39,12 @@ const MAX_CATCH_UP_FILTER_BYTES: usize = 1 << 20;
 /// Topics come again and again.
 const CACHED_TOPICS: usize = 64;
 
-pub(crate) struct LogServer<R: Runtime> {
-    control: Arc<Control<R>>,
+pub(crate) struct LogServer {
+    control: Arc<Control>,
 }
 
-impl<R: Runtime> LogServer<R> {
-    pub(crate) const fn new(control: Arc<Control<R>>) -> Self {
+impl LogServer {
+    pub(crate) const fn new(control: Arc<Control>) -> Self {
         Self { control }
     }
 
@@ -59,7 +58,7 @@ impl<R: Runtime> LogServer<R> {
         answer.unwrap_or_else(LogAnswer::Refused).encode().into()
     }
 
-    fn shard(&self, number: u8) -> Result<Shard<R>, FeedRefusal> {
+    fn shard(&self, number: u8) -> Result<Shard, FeedRefusal> {
         let shard = self.control.shards.get(number);
         shard.ok_or_else(|| FeedRefusal::Undecided {
             detail: format!("this core has no shard {number} of the message log yet"),
@@ -129,9 +128,9 @@ impl<R: Runtime> LogServer<R> {
 }
 
 /// Serves a tail read or a catch-up read for `node`.
-async fn read_for<R: Runtime>(
-    shard: &Shard<R>,
-    core: &Core<R>,
+async fn read_for(
+    shard: &Shard,
+    core: &Core,
     node: NodeId,
     read: &LogRead,
 ) -> Result<Portion, FeedRefusal> {
@@ -176,9 +175,9 @@ async fn read_for<R: Runtime>(
 
 /// Scans the shard once for several sessions. If the scan cannot advance, waits for a new entry
 /// before returning, so that the caller does not spin.
-async fn catch_up<R: Runtime>(
-    shard: &Shard<R>,
-    core: &Core<R>,
+async fn catch_up(
+    shard: &Shard,
+    core: &Core,
     node: NodeId,
     sessions: &[(ClientId, MessageNumber)],
     until: Instant,
@@ -230,9 +229,9 @@ async fn catch_up<R: Runtime>(
 type Pick<'a> = &'a mut (dyn FnMut(&Stretch) -> Result<Portion, StoreError> + Send);
 
 /// Returns when there is something that was picked, or the time has come.
-async fn follow<R: Runtime>(
-    shard: &Shard<R>,
-    core: &Core<R>,
+async fn follow(
+    shard: &Shard,
+    core: &Core,
     mut from: MessageNumber,
     until: Instant,
     pick: Pick<'_>,
@@ -265,7 +264,7 @@ async fn follow<R: Runtime>(
 }
 
 /// For a core that serves clients itself.
-impl<R: Runtime> CoreNode<R> {
+impl CoreNode {
     /// Has the commands written to the shard in order, exactly once, however long it takes.
     pub async fn write_log(
         &self,
@@ -311,7 +310,7 @@ impl<R: Runtime> CoreNode<R> {
         follow(&shard, &life.core, from, Instant::now() + HOLD, &mut pick).await
     }
 
-    async fn shard_of_life(&self, shard: u8) -> Result<(Arc<Life<R>>, Shard<R>), FeedRefusal> {
+    async fn shard_of_life(&self, shard: u8) -> Result<(Arc<Life>, Shard), FeedRefusal> {
         let nowhere = || FeedRefusal::Undecided {
             detail: String::from("this node is in no cluster with such a log"),
         };

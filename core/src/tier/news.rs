@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use crate::tier::life::Life;
 use crate::tier::names::name_or_id;
-use crate::types::Runtime;
 
 const LOOK: Duration = Duration::from_millis(500);
 /// An election takes less.
@@ -42,7 +41,7 @@ impl Lead {
     }
 }
 
-pub(crate) async fn tell<R: Runtime>(life: Arc<Life<R>>) {
+pub(crate) async fn tell(life: Arc<Life>) {
     let mut lead = Lead::default();
     loop {
         let metrics = life.core.metrics();

@@ -42,7 +42,6 @@ use crate::tier::seeking::{self, Sought};
 use crate::tier::surroundings::Surroundings;
 use crate::tier::work::{Step, Work};
 use crate::tier::{arrival, certificates, forming, join, news, shards};
-use crate::types::Runtime;
 
 /// QUIC holds a socket for some round trips after the end, and a cut or a pause of
 /// seconds counts as one.
@@ -91,14 +90,14 @@ pub(crate) struct World {
 }
 
 /// A handle; clones share the node. Ends with [`CoreNode::shutdown`].
-pub struct CoreNode<R: Runtime> {
-    pub(crate) inner: Arc<Inner<R>>,
+pub struct CoreNode {
+    pub(crate) inner: Arc<Inner>,
 }
 
-pub(crate) struct Inner<R: Runtime> {
+pub(crate) struct Inner {
     pub(crate) world: Arc<World>,
     identity: Mutex<NodeIdentity>,
-    life: watch::Sender<Option<Arc<Life<R>>>>,
+    life: watch::Sender<Option<Arc<Life>>>,
     pub(crate) work: watch::Sender<Option<Work>>,
     /// One change of standing at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
@@ -115,7 +114,7 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) is_stopping: watch::Sender<bool>,
     had_life: AtomicBool,
     /// What goes on from one life to the next.
-    pub(crate) tasks: Mutex<Vec<R::JoinHandle<()>>>,
+    pub(crate) tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
 
 /// Where a node stands, for people.
@@ -130,7 +129,7 @@ pub enum Phase {
     Removed,
 }
 
-impl<R: Runtime> CoreNode<R> {
+impl CoreNode {
     pub async fn start(
         settings: NodeSettings,
         surroundings: Arc<dyn Surroundings>,
@@ -217,7 +216,7 @@ impl<R: Runtime> CoreNode<R> {
     }
 
     /// The core of the present life; none while the node is in no cluster.
-    pub fn core(&self) -> Option<Core<R>> {
+    pub fn core(&self) -> Option<Core> {
         self.inner.life().map(|life| life.core.clone())
     }
 
@@ -266,7 +265,7 @@ impl<R: Runtime> CoreNode<R> {
     /// Whether this core has read its part of the message log, which a restart may take a while
     /// for. Others may need its vote there.
     pub fn has_log(&self) -> bool {
-        let is_there = |life: Arc<Life<R>>| {
+        let is_there = |life: Arc<Life>| {
             let layout = life.core.read_stale(|state| LogLayout::of(state.view()));
             layout.value.is_none() || life.shards.are_open()
         };
@@ -329,7 +328,7 @@ impl<R: Runtime> CoreNode<R> {
     }
 }
 
-impl<R: Runtime> Inner<R> {
+impl Inner {
     pub(crate) fn identity(&self) -> NodeIdentity {
         self.lock().clone()
     }
@@ -344,12 +343,12 @@ impl<R: Runtime> Inner<R> {
         })
     }
 
-    pub(crate) fn life(&self) -> Option<Arc<Life<R>>> {
+    pub(crate) fn life(&self) -> Option<Arc<Life>> {
         self.life.borrow().clone()
     }
 
     /// Begins a life in the cluster that the identity names.
-    pub(crate) async fn live(self: &Arc<Self>) -> Result<Arc<Life<R>>, NodeError> {
+    pub(crate) async fn live(self: &Arc<Self>) -> Result<Arc<Life>, NodeError> {
         let identity = self.identity();
         let Some(membership) = identity.membership() else {
             return Err(NodeError::Failed(String::from("the node is in no cluster")));
@@ -421,7 +420,7 @@ impl<R: Runtime> Inner<R> {
     }
 
     /// Acts on how a life ends that nobody here ended.
-    async fn watch(self: Arc<Self>, life: Arc<Life<R>>) {
+    async fn watch(self: Arc<Self>, life: Arc<Life>) {
         let mut outlook = life.outlook.clone();
         let mut lives = self.life.subscribe();
         loop {
@@ -445,7 +444,7 @@ impl<R: Runtime> Inner<R> {
     }
 
     /// The cluster has removed this node; its data has no worth any more.
-    pub(crate) async fn retire(self: &Arc<Self>, life: &Arc<Life<R>>) {
+    pub(crate) async fn retire(self: &Arc<Self>, life: &Arc<Life>) {
         let _changing = self.changing.lock().await;
         let is_present = self
             .life()
@@ -484,7 +483,7 @@ impl<R: Runtime> Inner<R> {
     }
 }
 
-impl<R: Runtime> Clone for CoreNode<R> {
+impl Clone for CoreNode {
     fn clone(&self) -> Self {
         Self {
             inner: Arc::clone(&self.inner),
@@ -492,7 +491,7 @@ impl<R: Runtime> Clone for CoreNode<R> {
     }
 }
 
-impl<R: Runtime> fmt::Debug for CoreNode<R> {
+impl fmt::Debug for CoreNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CoreNode")
             .field("name", &self.inner.world.settings.name)

@@ -13,7 +13,6 @@ use crate::proposer::ProposeError;
 use crate::tier::admission;
 use crate::tier::life::{ANNOUNCE_PAUSE, GOODBYE, Life};
 use crate::tier::node::World;
-use crate::types::Runtime;
 
 /// How often a node without a vote asks others whether it is still wanted.
 const DOUBT_PAUSE: Duration = Duration::from_secs(3);
@@ -35,7 +34,7 @@ pub(crate) enum Outlook {
     },
 }
 
-impl<R: Runtime> Life<R> {
+impl Life {
     /// So that nobody has to wait until the lease of a node that served clients is over.
     pub(crate) async fn say_down(&self) {
         let serves = self.core.read_stale(|state| {
@@ -55,9 +54,9 @@ impl<R: Runtime> Life<R> {
 
 /// Tells the cluster that this life has begun, again and again until it knows;
 /// then watches whether it is still wanted.
-pub(super) async fn announce<R: Runtime>(
+pub(super) async fn announce(
     world: Arc<World>,
-    life: Arc<Life<R>>,
+    life: Arc<Life>,
     incarnation: Incarnation,
     outlook: watch::Sender<Outlook>,
 ) {
@@ -70,7 +69,7 @@ pub(super) async fn announce<R: Runtime>(
 }
 
 /// Waits until a core says that this life is over.
-async fn judged<R: Runtime>(life: &Life<R>) -> Outlook {
+async fn judged(life: &Life) -> Outlook {
     let mut verdict = life.transport.watch_verdict();
     let judged = verdict.wait_for(Option::is_some).await;
     let judged = judged.ok().and_then(|verdict| verdict.clone());
@@ -82,9 +81,9 @@ async fn judged<R: Runtime>(life: &Life<R>) -> Outlook {
     }
 }
 
-async fn announce_until_known<R: Runtime>(
+async fn announce_until_known(
     world: &World,
-    life: &Life<R>,
+    life: &Life,
     incarnation: Incarnation,
     outlook: &watch::Sender<Outlook>,
 ) -> Outlook {
@@ -127,7 +126,7 @@ async fn announce_until_known<R: Runtime>(
 /// A node without a vote calls nobody. Its removal is an entry that only the
 /// leader of that moment may have sent it; any core tells it when it calls, by
 /// refusing it, see [`judged`].
-async fn ask_around<R: Runtime>(life: &Life<R>) {
+async fn ask_around(life: &Life) {
     let node = life.node;
     if life.core.metrics().voters.contains(&node) {
         return;
@@ -138,9 +137,9 @@ async fn ask_around<R: Runtime>(life: &Life<R>) {
     }
 }
 
-async fn propose_up<R: Runtime>(
+async fn propose_up(
     world: &World,
-    life: &Life<R>,
+    life: &Life,
     incarnation: Incarnation,
 ) -> Result<(), Option<Outlook>> {
     let command = Command::MemberUp {

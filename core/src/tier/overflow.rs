@@ -26,7 +26,6 @@ use crate::metrics::Role;
 use crate::shard::{Shard, Waiting, Wanted};
 use crate::tier::control::Control;
 use crate::tier::passing;
-use crate::types::Runtime;
 
 const LOOK: Duration = Duration::from_secs(1);
 /// Of each second; the others wait for the next one.
@@ -78,7 +77,7 @@ struct Rounds {
 }
 
 /// Runs as long as the life does.
-pub(crate) async fn run<R: Runtime>(control: Arc<Control<R>>) {
+pub(crate) async fn run(control: Arc<Control>) {
     let limits = control.core.config().most_waiting;
     if limits == MostWaiting::default() {
         return;
@@ -117,7 +116,7 @@ pub(crate) async fn run<R: Runtime>(control: Arc<Control<R>>) {
 }
 
 /// Whether the cluster knows of all of it.
-async fn pass_over<R: Runtime>(control: &Control<R>, passed: Passed) -> bool {
+async fn pass_over(control: &Control, passed: Passed) -> bool {
     for (shard, sessions) in passed {
         if let Err(error) = passing::pass_over(control, shard, sessions, true).await {
             tracing::debug!(shard, %error, "what is too much waits for now");
@@ -138,9 +137,9 @@ impl Rounds {
 
     /// Looks at one session after the other while there is time. Says how many messages are too
     /// many, and how far the sessions have to go on.
-    async fn go_on<R: Runtime>(
+    async fn go_on(
         &mut self,
-        shards: &[Shard<R>],
+        shards: &[Shard],
         sessions: &KeptSessions,
         limits: MostWaiting,
         (known, until): (Revision, Instant),
@@ -210,9 +209,9 @@ impl Queue {
     }
 
     /// Says how many messages are too many, and how far the session has to go on in which shards.
-    async fn bound<R: Runtime>(
+    async fn bound(
         &mut self,
-        shards: &[Shard<R>],
+        shards: &[Shard],
         absentee: &Absentee,
         limits: MostWaiting,
         (known, until): (Revision, Instant),

@@ -8,15 +8,14 @@ use quorate_model::ids::MessageNumber;
 
 use crate::proposer::ProposeError;
 use crate::tier::control::Control;
-use crate::types::Runtime;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Of one command. Client ids may be long.
 const MOST_BYTES: usize = 1 << 20;
 
 /// `is_loss` is whether they want some of those. After an error, a part of them may have gone on.
-pub(crate) async fn pass_over<R: Runtime>(
-    control: &Control<R>,
+pub(crate) async fn pass_over(
+    control: &Control,
     shard: u8,
     mut sessions: Vec<(ClientId, MessageNumber)>,
     is_loss: bool,

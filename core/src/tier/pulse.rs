@@ -13,7 +13,6 @@ use crate::feed::{Followers, Heard};
 use crate::metrics::Role;
 use crate::observer::ApplyObserver;
 use crate::tier::control::{self, Control};
-use crate::types::Runtime;
 
 const PAUSE: Duration = Duration::from_millis(100);
 /// However many nodes arrive, the leader is not told of them more often.
@@ -23,8 +22,8 @@ const LOOK: Duration = Duration::from_millis(500);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The parts of a core that speak with the leader about replicants.
-pub(crate) struct Pulse<R: Runtime> {
-    pub(crate) control: Arc<Control<R>>,
+pub(crate) struct Pulse {
+    pub(crate) control: Arc<Control>,
     pub(crate) followers: Arc<Followers>,
     /// This node, if it serves clients itself.
     pub(crate) own: Option<Origin>,
@@ -63,7 +62,7 @@ impl Grant {
     }
 }
 
-impl<R: Runtime> Pulse<R> {
+impl Pulse {
     /// Has the leader know once a second who lives.
     pub(crate) async fn renew(self: Arc<Self>) {
         let interval = self.control.core.config().timing.lease_renewal;

@@ -27,7 +27,6 @@ use crate::tier::control;
 use crate::tier::life::Life;
 use crate::tier::names;
 use crate::tier::node::CoreNode;
-use crate::types::Runtime;
 
 const ASK: Duration = Duration::from_secs(2);
 /// A cluster has many members, and a question may be a handshake.
@@ -92,7 +91,7 @@ impl TierStatus {
     }
 }
 
-impl<R: Runtime> CoreNode<R> {
+impl CoreNode {
     /// Answers without a quorum. None while the node is in no cluster.
     pub async fn status(&self) -> Option<TierStatus> {
         let life = self.inner.life()?;
@@ -266,7 +265,7 @@ impl<R: Runtime> CoreNode<R> {
 
     /// A node that has just been started forms its cluster within moments; who
     /// asks for something meanwhile need not ask again.
-    async fn wait_formed(&self, life: &Life<R>) {
+    async fn wait_formed(&self, life: &Life) {
         let until = Instant::now() + FORMING;
         let is_formed = || {
             life.core

@@ -17,7 +17,6 @@ use crate::tier::life::Life;
 use crate::tier::node::{Inner, World};
 use crate::tier::node_error::NodeError;
 use crate::tier::surroundings::{DiskError, Surroundings};
-use crate::types::Runtime;
 
 impl World {
     /// Does what waits for the disk, on a thread where there are threads.
@@ -87,7 +86,7 @@ impl World {
     }
 }
 
-impl<R: Runtime> Inner<R> {
+impl Inner {
     /// Changes what stands on the disk; in memory only when it does.
     pub(crate) async fn change(
         self: &Arc<Self>,
@@ -101,7 +100,7 @@ impl<R: Runtime> Inner<R> {
             return Ok(());
         }
         let inner = Arc::clone(self);
-        let written = R::spawn(async move {
+        let written = crate::spawn(async move {
             let saved = next.clone();
             let save = move |surroundings: &dyn Surroundings| surroundings.save_identity(&saved);
             let result = inner.world.on_disk(save).await;
@@ -138,7 +137,7 @@ impl<R: Runtime> Inner<R> {
     }
 
     /// Writes down where the other cores are, for the next start.
-    pub(crate) async fn keep_hints(self: Arc<Self>, life: Arc<Life<R>>) {
+    pub(crate) async fn keep_hints(self: Arc<Self>, life: Arc<Life>) {
         let mut changed = life.roster.watch();
         loop {
             let node = life.node;

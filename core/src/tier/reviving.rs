@@ -5,9 +5,8 @@ use std::sync::Arc;
 use crate::tier::node::Inner;
 use crate::tier::node_error::NodeError;
 use crate::tier::outlook::Outlook;
-use crate::types::Runtime;
 
-impl<R: Runtime> Inner<R> {
+impl Inner {
     pub(crate) async fn revive(self: Arc<Self>) {
         loop {
             tokio::select! {

@@ -19,7 +19,6 @@ use crate::tier::life::Life;
 use crate::tier::node::{CoreNode, Inner};
 use crate::tier::node_error::NodeError;
 use crate::tier::surroundings::{DiskError, FaultPoint};
-use crate::types::Runtime;
 
 /// Between two rounds.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -49,8 +48,8 @@ pub struct Sought {
     pub waits_for: Option<String>,
 }
 
-pub(crate) struct Seeking<R: Runtime> {
-    inner: Arc<Inner<R>>,
+pub(crate) struct Seeking {
+    inner: Arc<Inner>,
     lookout: Arc<dyn Lookout>,
     forming: Option<Forming>,
     began: Instant,
@@ -65,7 +64,7 @@ pub(crate) struct Seeking<R: Runtime> {
 }
 
 /// Runs until the node stops.
-pub(crate) async fn run<R: Runtime>(inner: Arc<Inner<R>>, lookout: Arc<dyn Lookout>) {
+pub(crate) async fn run(inner: Arc<Inner>, lookout: Arc<dyn Lookout>) {
     let mut seeking = Seeking {
         inner: Arc::clone(&inner),
         lookout,
@@ -89,7 +88,7 @@ pub(crate) async fn run<R: Runtime>(inner: Arc<Inner<R>>, lookout: Arc<dyn Looko
     }
 }
 
-impl<R: Runtime> CoreNode<R> {
+impl CoreNode {
     /// Whom this node has met where its discovery leads.
     pub fn sought(&self) -> Sought {
         self.inner.sought.borrow().clone()
@@ -125,7 +124,7 @@ impl<R: Runtime> CoreNode<R> {
     }
 }
 
-impl<R: Runtime> Seeking<R> {
+impl Seeking {
     /// One round; how long to wait for the next.
     async fn look(&mut self) -> Duration {
         let identity = self.inner.identity();
@@ -213,7 +212,7 @@ impl<R: Runtime> Seeking<R> {
     /// The others may all have moved since this node last heard of them.
     async fn look_after_members(&mut self, cluster: ClusterId) -> Duration {
         let life = self.inner.life();
-        let has_leader = |life: &Arc<Life<R>>| life.core.metrics().leader.is_some();
+        let has_leader = |life: &Arc<Life>| life.core.metrics().leader.is_some();
         let Some(life) = life.filter(|life| !has_leader(life)) else {
             self.without_leader = None;
             self.look_for_rivals(cluster).await;
@@ -466,7 +465,7 @@ fn in_words(waiting: &Waiting, met: &[Encounter]) -> String {
     }
 }
 
-fn promise_of<R: Runtime>(inner: &Inner<R>) -> Option<Promise> {
+fn promise_of(inner: &Inner) -> Option<Promise> {
     match inner.identity().standing {
         Standing::Waiting(candidacy) => candidacy.promise,
         _ => None,

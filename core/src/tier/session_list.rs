@@ -10,7 +10,6 @@ use tokio::time::Instant;
 
 use crate::shard::{Shard, Wanted};
 use crate::tier::control::{Control, MOST_CLIENTS, undecided};
-use crate::types::Runtime;
 
 /// Of one session.
 const MOST_FILTERS: usize = 1_000;
@@ -28,8 +27,8 @@ pub(crate) enum Listed {
     Neediest,
 }
 
-pub(crate) async fn list<R: Runtime>(
-    control: &Control<R>,
+pub(crate) async fn list(
+    control: &Control,
     listed: Listed,
     limit: u32,
 ) -> Result<SessionReports, ControlRefusal> {
@@ -86,8 +85,8 @@ pub(crate) async fn list<R: Runtime>(
 }
 
 /// What the log has for a client. Nobody knows if it cannot be read.
-async fn count<R: Runtime>(
-    shards: &[Shard<R>],
+async fn count(
+    shards: &[Shard],
     sessions: &KeptSessions,
     client: &ClientId,
     (known, until): (Revision, Instant),

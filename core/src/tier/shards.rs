@@ -22,12 +22,11 @@ use crate::tier::life::Life;
 use crate::tier::node::{Inner, World};
 use crate::tier::node_error::NodeError;
 use crate::tier::{dealing, freeing, spreading};
-use crate::types::Runtime;
 use crate::wire::message::{PeerResponse, Refusal};
 
 /// Those that this core has, by their numbers. None before they are open.
-pub(crate) struct Shards<R: Runtime> {
-    open: watch::Sender<Vec<Shard<R>>>,
+pub(crate) struct Shards {
+    open: watch::Sender<Vec<Shard>>,
     /// No more are to be opened.
     is_over: watch::Sender<bool>,
     opening: Mutex<()>,
@@ -35,7 +34,7 @@ pub(crate) struct Shards<R: Runtime> {
     pub(crate) dropped: AtomicU64,
 }
 
-impl<R: Runtime> Shards<R> {
+impl Shards {
     pub(crate) fn new() -> Self {
         Self {
             open: watch::Sender::new(Vec::new()),
@@ -45,16 +44,16 @@ impl<R: Runtime> Shards<R> {
         }
     }
 
-    pub(crate) fn all(&self) -> Vec<Shard<R>> {
+    pub(crate) fn all(&self) -> Vec<Shard> {
         self.open.borrow().clone()
     }
 
-    pub(crate) fn get(&self, number: u8) -> Option<Shard<R>> {
+    pub(crate) fn get(&self, number: u8) -> Option<Shard> {
         self.open.borrow().get(usize::from(number)).cloned()
     }
 
     /// Waits until they are open. None if there is no such shard, or this life is over.
-    pub(crate) async fn wait_for(&self, number: u8) -> Option<Shard<R>> {
+    pub(crate) async fn wait_for(&self, number: u8) -> Option<Shard> {
         let (mut open, mut is_over) = (self.open.subscribe(), self.is_over.subscribe());
         tokio::select! {
             biased;
@@ -71,7 +70,7 @@ impl<R: Runtime> Shards<R> {
     /// Whether this core has a vote in all of them.
     pub(crate) fn are_joined(&self) -> bool {
         let open = self.open.borrow();
-        let votes = |shard: &Shard<R>| {
+        let votes = |shard: &Shard| {
             let metrics = shard.replica.metrics();
             metrics.voters.contains(&metrics.node)
         };
@@ -114,7 +113,7 @@ impl<R: Runtime> Shards<R> {
 
 /// Whether that core has no part in any shard. Their leaders say so: who is out of a group hears
 /// nothing from it any more, and does not know.
-pub(crate) async fn are_without<R: Runtime>(control: &Control<R>, node: NodeId) -> bool {
+pub(crate) async fn are_without(control: &Control, node: NodeId) -> bool {
     let accounts = accounts(control).await;
     let is_without = |accounts: &Vec<LedShard>| {
         !accounts.is_empty() && accounts.iter().all(|shard| !shard.nodes.contains(&node))
@@ -123,14 +122,14 @@ pub(crate) async fn are_without<R: Runtime>(control: &Control<R>, node: NodeId) 
 }
 
 /// The shards that nobody leads: the cores that are there are no majority of those that have them.
-pub(crate) async fn unled<R: Runtime>(control: &Control<R>) -> Vec<usize> {
+pub(crate) async fn unled(control: &Control) -> Vec<usize> {
     let accounts = accounts(control).await.into_iter().enumerate();
     let unled = accounts.filter(|(_, accounts)| accounts.is_empty());
     unled.map(|(number, _)| number).collect()
 }
 
 /// What leaders say of each shard.
-async fn accounts<R: Runtime>(control: &Control<R>) -> Vec<Vec<LedShard>> {
+async fn accounts(control: &Control) -> Vec<Vec<LedShard>> {
     let (layout, others) = control
         .core
         .read_stale(|state| {
@@ -160,7 +159,7 @@ async fn accounts<R: Runtime>(control: &Control<R>) -> Vec<Vec<LedShard>> {
 }
 
 /// Runs as long as the life does.
-pub(crate) async fn run<R: Runtime>(inner: Arc<Inner<R>>, life: Arc<Life<R>>) {
+pub(crate) async fn run(inner: Arc<Inner>, life: Arc<Life>) {
     let mut applied = life.core.watch_applied();
     let layout = loop {
         applied.borrow_and_update();
@@ -174,7 +173,7 @@ pub(crate) async fn run<R: Runtime>(inner: Arc<Inner<R>>, life: Arc<Life<R>>) {
     };
     // Not given up half-way: files that are open have to be let go of.
     let opening = open(Arc::clone(&inner.world), Arc::clone(&life), layout);
-    match R::spawn(opening).await {
+    match crate::spawn(opening).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => return inner.fail(error.to_string()),
         Err(error) => return inner.fail(format!("the message log was not opened: {error}")),
@@ -206,11 +205,7 @@ pub(crate) async fn run<R: Runtime>(inner: Arc<Inner<R>>, life: Arc<Life<R>>) {
     }
 }
 
-async fn open<R: Runtime>(
-    world: Arc<World>,
-    life: Arc<Life<R>>,
-    layout: LogLayout,
-) -> Result<(), NodeError> {
+async fn open(world: Arc<World>, life: Arc<Life>, layout: LogLayout) -> Result<(), NodeError> {
     let _opening = life.shards.opening.lock().await;
     if *life.shards.is_over.borrow() {
         return Ok(());

@@ -12,7 +12,6 @@ use tokio::time::Instant;
 use crate::metrics::Role;
 use crate::shard::{Shard, ShardLink};
 use crate::tier::control::{Control, REPORT_TIMEOUT};
-use crate::types::Runtime;
 use crate::wire::message::PeerRequest;
 
 const LOOK: Duration = Duration::from_secs(1);
@@ -21,7 +20,7 @@ const HANDOVER: Duration = Duration::from_secs(4);
 const AGAIN: Duration = Duration::from_secs(600);
 
 /// Runs as long as the life does.
-pub(crate) async fn run<R: Runtime>(control: Arc<Control<R>>, shard: Shard<R>) {
+pub(crate) async fn run(control: Arc<Control>, shard: Shard) {
     let (mut since, mut last) = (Instant::now(), None);
     loop {
         tokio::time::sleep(LOOK).await;
@@ -38,7 +37,7 @@ pub(crate) async fn run<R: Runtime>(control: Arc<Control<R>>, shard: Shard<R>) {
 }
 
 /// Who should lead in place of this core, and has all entries, up to that one.
-fn successor<R: Runtime>(control: &Control<R>, shard: &Shard<R>) -> Option<(NodeId, Revision)> {
+fn successor(control: &Control, shard: &Shard) -> Option<(NodeId, Revision)> {
     let metrics = shard.replica.metrics();
     if metrics.role != Role::Leader || metrics.is_joint || metrics.has_lost_majority() {
         return None;
@@ -59,7 +58,7 @@ fn successor<R: Runtime>(control: &Control<R>, shard: &Shard<R>) -> Option<(Node
     (first != metrics.node && has_all).then_some((first, last))
 }
 
-async fn hand_over<R: Runtime>(control: &Control<R>, shard: &Shard<R>, successor: NodeId) {
+async fn hand_over(control: &Control, shard: &Shard, successor: NodeId) {
     let Some(transport) = control.transport.get() else {
         return;
     };

@@ -6,12 +6,11 @@ use futures::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::tier::node::Inner;
-use crate::types::Runtime;
 
-impl<R: Runtime> Inner<R> {
+impl Inner {
     /// A task that ends by itself once the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = R::spawn(task);
+        let task = crate::spawn(task);
         let mut tasks = self.tasks();
         // Whoever asks for change after change must not make this longer and longer.
         tasks.retain_mut(|task| task.now_or_never().is_none());
@@ -46,7 +45,7 @@ impl<R: Runtime> Inner<R> {
         let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
     }
 
-    pub(crate) fn tasks(&self) -> MutexGuard<'_, Vec<R::JoinHandle<()>>> {
+    pub(crate) fn tasks(&self) -> MutexGuard<'_, Vec<tokio::task::JoinHandle<()>>> {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

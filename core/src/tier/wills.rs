@@ -10,7 +10,6 @@ use quorate_model::reply::Reply;
 
 use crate::metrics::Role;
 use crate::tier::control::Control;
-use crate::types::Runtime;
 
 const LOOK: Duration = Duration::from_millis(500);
 /// Between two offers: each may be some megabyte for the node that gets it.
@@ -19,7 +18,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Tells one node after the other of what is due, so that the work is spread. Who does not
 /// act on it in time is passed over.
-pub(crate) async fn offer<R: Runtime>(control: Arc<Control<R>>) {
+pub(crate) async fn offer(control: Arc<Control>) {
     let mut turn = 0;
     loop {
         tokio::time::sleep(LOOK).await;
@@ -51,7 +50,7 @@ pub(crate) async fn offer<R: Runtime>(control: Arc<Control<R>>) {
     }
 }
 
-fn has_ended_sessions<R: Runtime>(control: &Control<R>) -> bool {
+fn has_ended_sessions(control: &Control) -> bool {
     let now = control.core.entry_time();
     let leads = control.core.metrics().role == Role::Leader;
     leads
@@ -62,7 +61,7 @@ fn has_ended_sessions<R: Runtime>(control: &Control<R>) -> bool {
 }
 
 /// Who is to publish wills now; none if there is nothing to publish, or nobody to do it.
-fn next_heir<R: Runtime>(control: &Control<R>, turn: usize) -> Option<NodeId> {
+fn next_heir(control: &Control, turn: usize) -> Option<NodeId> {
     if control.core.metrics().role != Role::Leader {
         return None;
     }

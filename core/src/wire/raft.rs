@@ -9,7 +9,7 @@ use openraft::{
 use quorate_raft_store::Payload;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::types::{LogId, Runtime, SnapshotMeta, TypeConfig, Vote};
+use crate::types::{LogId, SnapshotMeta, TypeConfig, Vote};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct WireVote {
@@ -117,7 +117,7 @@ impl From<WireMembership> for Membership<u64, EmptyNode> {
 }
 
 impl WireEntry {
-    pub(crate) fn of<R: Runtime>(entry: &Entry<TypeConfig<R>>) -> Self {
+    pub(crate) fn of(entry: &Entry<TypeConfig>) -> Self {
         Self {
             id: WireLogId::from(&entry.log_id),
             body: match &entry.payload {
@@ -128,7 +128,7 @@ impl WireEntry {
         }
     }
 
-    pub(crate) fn into_entry<R: Runtime>(self) -> Entry<TypeConfig<R>> {
+    pub(crate) fn into_entry(self) -> Entry<TypeConfig> {
         Entry {
             log_id: self.id.into(),
             payload: match self.body {

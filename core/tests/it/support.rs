@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use openraft::TokioRuntime;
 use quorate_core::{
     Core, CoreConfig, IoMode, Link, LinkError, MemoryNetwork, NoObserver, Role, SystemClock,
 };
@@ -19,7 +18,7 @@ use quorate_model::member::{Liveness, Member, Roles};
 use quorate_model::node_name::NodeName;
 use quorate_raft_store::Engine;
 
-pub(crate) type TestCore = Core<TokioRuntime>;
+pub(crate) type TestCore = Core;
 
 /// Long enough for a loaded machine; nothing waits for it when all is well.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);

@@ -11,7 +11,6 @@ pub(crate) use broker_metrics::BrokerMetrics;
 use quorate_admin::api::{Code, Problem};
 use quorate_broker::{Broker, ListenerError, Neighbours, StartError};
 use quorate_conf::Config;
-use quorate_core::TokioRuntime;
 use quorate_wiring::{ClusterPlane, Member};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::task::JoinError;
@@ -27,7 +26,7 @@ const LOOK_AT_BROKER_EVERY: Duration = Duration::from_secs(1);
 /// Without listeners there is nothing to serve.
 pub(crate) async fn serve(
     config: Config,
-    member: Member<TokioRuntime>,
+    member: Member,
     neighbours: Neighbours,
     metrics: BrokerMetrics,
     stop: impl Future<Output = ()>,

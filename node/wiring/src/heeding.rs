@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use quorate_broker::{Neighbours, Tenure};
+use quorate_core::ApplyObserver;
 use quorate_core::tier::CoreNode;
-use quorate_core::{ApplyObserver, Runtime};
 use quorate_model::ban::BanSubject;
 use quorate_model::change::Change;
 use quorate_model::ids::{ClusterId, Revision};
@@ -147,7 +147,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// this node does not. Ends with the node.
 ///
 /// With `goes_on`, a node that has once served does so whatever happens.
-pub async fn fence<R: Runtime>(member: Member<R>, neighbours: Neighbours, goes_on: bool) {
+pub async fn fence(member: Member, neighbours: Neighbours, goes_on: bool) {
     let fence = Fence {
         neighbours,
         goes_on,
@@ -161,7 +161,7 @@ pub async fn fence<R: Runtime>(member: Member<R>, neighbours: Neighbours, goes_o
 
 /// Has the clients of a node that was cut off find another one. Not if the others are no better
 /// off: then the trouble is the cores'.
-pub async fn send_away<R: Runtime>(member: Member<R>, neighbours: Neighbours, grace: Duration) {
+pub async fn send_away(member: Member, neighbours: Neighbours, grace: Duration) {
     let mut worse_off_since = None;
     loop {
         tokio::time::sleep(LOOK_AT_OTHERS).await;
@@ -207,7 +207,7 @@ impl Fence {
         }
     }
 
-    async fn keep_core<R: Runtime>(mut self, node: &CoreNode<R>) {
+    async fn keep_core(mut self, node: &CoreNode) {
         let mut announced = None;
         loop {
             let stand = node.stand();

@@ -2,7 +2,6 @@
 
 use futures::future::join_all;
 use quorate_broker::{Decided, Unavailable};
-use quorate_core::Runtime;
 use quorate_core::tier::CoreNode;
 use quorate_model::command::Command;
 use quorate_model::control::{ControlAnswer, ControlRequest, Role};
@@ -17,12 +16,12 @@ use quorate_replicant::Replicant;
 /// Enough to tell whether it is this node that is cut off, or all are.
 const MOST_ASKED: usize = 9;
 
-pub enum Member<R: Runtime> {
-    Core(CoreNode<R>),
+pub enum Member {
+    Core(CoreNode),
     Replicant(Replicant),
 }
 
-impl<R: Runtime> Member<R> {
+impl Member {
     pub(crate) fn timing(&self) -> &Timing {
         match self {
             Self::Core(node) => node.timing(),
@@ -195,7 +194,7 @@ impl<R: Runtime> Member<R> {
     }
 }
 
-impl<R: Runtime> Clone for Member<R> {
+impl Clone for Member {
     fn clone(&self) -> Self {
         match self {
             Self::Core(node) => Self::Core(node.clone()),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_broker::{ControlPlane, DealtDone, Decided, Done, Patience, ReadDone};
-use quorate_core::Runtime;
 use quorate_model::command::Command;
 use quorate_model::command_size::command_bytes;
 use quorate_model::ids::Revision;
@@ -25,20 +24,20 @@ const BYTES_AT_ONCE: usize = 4 * 1024 * 1024;
 /// Before a question about the message log that nobody could answer is asked again.
 const PAUSE: Duration = Duration::from_millis(50);
 
-pub struct ClusterPlane<R: Runtime> {
-    member: Member<R>,
+pub struct ClusterPlane {
+    member: Member,
     proposals: mpsc::Sender<(Vec<Command>, Done)>,
     runtime: Handle,
     /// How long all others are waited for.
     visibility_wait: Duration,
 }
 
-impl<R: Runtime> ClusterPlane<R> {
+impl ClusterPlane {
     /// The plane, and the task that serves it until the plane is gone.
     pub fn new(
-        member: Member<R>,
+        member: Member,
         visibility_wait: Duration,
-    ) -> (Arc<Self>, impl Future<Output = ()> + use<R>) {
+    ) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
         let (proposals, receiver) = mpsc::channel(WAITING_PROPOSALS);
         let serving = serve(member.clone(), receiver);
         let plane = Self {
@@ -51,7 +50,7 @@ impl<R: Runtime> ClusterPlane<R> {
     }
 }
 
-impl<R: Runtime> ControlPlane for ClusterPlane<R> {
+impl ControlPlane for ClusterPlane {
     fn propose(&self, commands: Vec<Command>, done: Done) {
         let Err(refused) = self.proposals.try_send((commands, done)) else {
             return;
@@ -84,7 +83,7 @@ impl<R: Runtime> ControlPlane for ClusterPlane<R> {
         // Whoever calls may be outside of the runtime.
         let _entered = self.runtime.enter();
         // It ends by itself, after the wait at the latest.
-        drop(R::spawn(async move {
+        drop(quorate_core::spawn(async move {
             let heeded = member.heeded_by_all(revision);
             then(tokio::time::timeout(wait, heeded).await.is_ok());
         }));
@@ -94,7 +93,7 @@ impl<R: Runtime> ControlPlane for ClusterPlane<R> {
         let member = self.member.clone();
         let _entered = self.runtime.enter();
         // It ends with the node.
-        drop(R::spawn(async move {
+        drop(quorate_core::spawn(async move {
             let written = member.write_log(shard, commands).await;
             done(written.map(|written| Decided {
                 revision: written.revision,
@@ -107,7 +106,7 @@ impl<R: Runtime> ControlPlane for ClusterPlane<R> {
         let member = self.member.clone();
         let _entered = self.runtime.enter();
         // It ends by itself: a core holds a question back for a while at most.
-        drop(R::spawn(async move {
+        drop(quorate_core::spawn(async move {
             let portion = member.read_log(read).await;
             if portion.is_err() {
                 // Whoever asks does so again.
@@ -121,7 +120,7 @@ impl<R: Runtime> ControlPlane for ClusterPlane<R> {
         let member = self.member.clone();
         let _entered = self.runtime.enter();
         // As a question about the log.
-        drop(R::spawn(async move {
+        drop(quorate_core::spawn(async move {
             let dealt = member.take_for_group(wish).await;
             if dealt.is_err() {
                 tokio::time::sleep(PAUSE).await;
@@ -133,7 +132,7 @@ impl<R: Runtime> ControlPlane for ClusterPlane<R> {
 
 /// One proposal is on its way; what comes meanwhile becomes the next. So the order of
 /// the callers is the order of the log.
-async fn serve<R: Runtime>(member: Member<R>, mut proposals: mpsc::Receiver<(Vec<Command>, Done)>) {
+async fn serve(member: Member, mut proposals: mpsc::Receiver<(Vec<Command>, Done)>) {
     let mut next = proposals.recv().await;
     while let Some((mut commands, done)) = next.take() {
         let mut callers = vec![(commands.len(), done)];

@@ -5,7 +5,6 @@ use quorate_raft_store::{Engine as _, SledEngine, Tree, Write};
 
 use crate::common::open_sled;
 
-
 fn put(engine: &SledEngine, key: Vec<u8>, value: Vec<u8>) {
     let tree = Tree::Log;
     engine.write(vec![Write::Put { tree, key, value }]).unwrap();

@@ -18,13 +18,12 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft::AsyncRuntime;
 use quorate_core::{Link, LinkError};
 use quorate_model::ids::NodeId;
 use tokio::sync::oneshot;
 use turmoil::net::UdpSocket;
 
-use crate::runtime::{NodeContext, SimRuntime, lock};
+use crate::runtime::{NodeContext, lock};
 
 const PORT: u16 = 7000;
 const FRAGMENT_BYTES: usize = 16 * 1024;
@@ -130,7 +129,7 @@ impl Network {
         }
         let served = answer(from, message);
         let network = self.clone();
-        SimRuntime::spawn(async move {
+        quorate_core::spawn(async move {
             let reply = served.await;
             network.send(from, true, call, &reply);
         });
@@ -178,7 +177,7 @@ impl Link for SimLink {
                 call,
             };
             network.send(to, false, call, &request);
-            match SimRuntime::timeout(timeout, receiver).await {
+            match tokio::time::timeout(timeout, receiver).await {
                 Ok(Ok(reply)) => Ok(reply),
                 Ok(Err(_)) | Err(_) => Err(LinkError::Timeout {
                     to,
@@ -285,7 +284,7 @@ mod tests {
             address(2),
             context(2).scope(async move {
                 let network = Network::bind(weather, 1).await?;
-                SimRuntime::spawn(network.clone().run(|_, _| async { Bytes::new() }.boxed()));
+                quorate_core::spawn(network.clone().run(|_, _| async { Bytes::new() }.boxed()));
                 let request = Bytes::from(vec![7; bytes]);
                 let reply = SimLink(network)
                     .call(SERVER, request, Duration::from_secs(1))

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft::AsyncRuntime;
 use quorate_core::{CompactionConfig, Core, CoreConfig, IoMode, Role};
 use quorate_model::cluster::ClusterName;
 use quorate_model::command::Command;
@@ -28,7 +27,7 @@ use crate::network::{Network, SimLink, Weather};
 use crate::observer::Observer;
 use crate::oracle::Oracle;
 use crate::process_disk::{ProcessDisk, Told};
-use crate::runtime::{Gate, NodeContext, SimRuntime, lock};
+use crate::runtime::{Gate, NodeContext, lock};
 use crate::schedule::Plan;
 use crate::workload::{self, Client};
 use quorate_checkers::linearizable::claims::Life;
@@ -88,7 +87,7 @@ pub struct Node {
     pub sync_ms: AtomicU64,
     world: Arc<World>,
     incarnation: AtomicU64,
-    core: Mutex<Option<Core<SimRuntime>>>,
+    core: Mutex<Option<Core>>,
     seen: Mutex<Seen>,
 }
 
@@ -115,7 +114,7 @@ impl Node {
     }
 
     /// The running core, if the process runs.
-    pub fn core(&self) -> Option<Core<SimRuntime>> {
+    pub fn core(&self) -> Option<Core> {
         lock(&self.core).clone()
     }
 
@@ -175,15 +174,15 @@ impl Node {
         };
         self.observe(Observation::Serves);
         self.begin_looking(core.clone());
-        SimRuntime::spawn(network.run({
+        quorate_core::spawn(network.run({
             let core = core.clone();
             move |from, request| {
                 let core = core.clone();
                 async move { core.handle(from, request).await }.boxed()
             }
         }));
-        SimRuntime::spawn(self.clone().carry_out_orders(core.clone()));
-        SimRuntime::spawn(self.clone().serve_clients(core.clone(), life));
+        quorate_core::spawn(self.clone().carry_out_orders(core.clone()));
+        quorate_core::spawn(self.clone().serve_clients(core.clone(), life));
         let failure = core.failed().await;
         self.stop(&told, &failure.to_string())
     }
@@ -195,7 +194,7 @@ impl Node {
         }
     }
 
-    fn begin_looking(&self, core: Core<SimRuntime>) {
+    fn begin_looking(&self, core: Core) {
         let snapshot = core.metrics().snapshot;
         *lock(&self.seen) = Seen {
             leads: None,
@@ -248,7 +247,7 @@ impl Node {
         IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
             let longest = node.sync_ms.load(Ordering::Relaxed) * 1_000;
             let lasts = NodeContext::current().draw(|rng| rng.below(longest + 1));
-            SimRuntime::sleep(Duration::from_micros(lasts)).boxed()
+            tokio::time::sleep(Duration::from_micros(lasts)).boxed()
         }))
     }
 
@@ -267,7 +266,7 @@ impl Node {
         Ok(())
     }
 
-    async fn serve_clients(self: Arc<Self>, core: Core<SimRuntime>, life: Life) {
+    async fn serve_clients(self: Arc<Self>, core: Core, life: Life) {
         if self.id == 1 && life.incarnation == 1 {
             self.form(&core).await;
         }
@@ -280,16 +279,16 @@ impl Node {
         let mut probe = client(0);
         probe.announce().await;
         for number in 0..clients {
-            SimRuntime::spawn(client(number).run());
+            quorate_core::spawn(client(number).run());
         }
         while self.world.is_loading() {
-            SimRuntime::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
         probe.probe().await;
         lock(&self.world.recovered).insert(self.id);
     }
 
-    async fn form(&self, core: &Core<SimRuntime>) {
+    async fn form(&self, core: &Core) {
         let plan = &self.world.plan;
         let voters = (1..=plan.founders).map(NodeId::new).collect();
         if let Err(error) = core.form(voters).await {
@@ -308,9 +307,9 @@ impl Node {
         }
     }
 
-    async fn carry_out_orders(self: Arc<Self>, core: Core<SimRuntime>) {
+    async fn carry_out_orders(self: Arc<Self>, core: Core) {
         loop {
-            SimRuntime::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
             if core.metrics().role != Role::Leader {
                 continue;
             }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! node::run -> NodeContext::scope(future)
-//!                 future -> SimRuntime::spawn(child) -> the same context
+//!                 future -> quorate_core::spawn(child) -> the same context
 //! ```
 
 use std::cell::RefCell;
@@ -15,10 +15,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use openraft::{AsyncRuntime, OptionalSend, TokioInstant, TokioRuntime};
 use quorate_core::WallClock;
+use quorate_core::{TaskContext, set_context_provider};
 use quorate_model::ids::Timestamp;
 
 use crate::clock::SimClock;
@@ -45,6 +44,7 @@ pub struct NodeContext {
 
 impl NodeContext {
     pub fn new(rng: Rng, gate: Arc<Gate>) -> Self {
+        set_context_provider(|| Box::new(Self::current()));
         Self {
             rng: Arc::new(Mutex::new(rng)),
             gate,
@@ -78,6 +78,25 @@ impl NodeContext {
             context: self.clone(),
             future: Box::pin(future),
         }
+    }
+
+    /// Polls a task as this node, unless the node is paused.
+    fn poll<T>(
+        &self,
+        cx: &mut Context<'_>,
+        mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
+        if self.gate.is_closed_for(cx.waker()) {
+            return Poll::Pending;
+        }
+        let _entered = Entered::new(self);
+        let mut poll = || panics::poll(|| poll(cx));
+        let polled = match &self.processor {
+            Some(processor) => processor.run(&self.gate, TICK, poll),
+            None => poll(),
+        };
+        (self.after_poll)();
+        polled
     }
 
     /// The context of the task that is running.
@@ -163,18 +182,18 @@ impl<F: Future> Future for Scoped<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<F::Output> {
-        if self.context.gate.is_closed_for(task.waker()) {
-            return Poll::Pending;
-        }
-        let _entered = Entered::new(&self.context);
         let Self { context, future } = &mut *self;
-        let mut poll = || panics::poll(|| future.as_mut().poll(task));
-        let polled = match &context.processor {
-            Some(processor) => processor.run(&context.gate, TICK, poll),
-            None => poll(),
-        };
-        (context.after_poll)();
-        polled
+        context.poll(task, |task| future.as_mut().poll(task))
+    }
+}
+
+impl TaskContext for NodeContext {
+    fn poll_task(&self, cx: &mut Context<'_>, poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>) {
+        let _ = self.poll(cx, poll);
+    }
+
+    fn random_u64(&self) -> u64 {
+        self.draw(Rng::draw)
     }
 }
 
@@ -197,101 +216,6 @@ impl Drop for Entered {
     }
 }
 
-/// The node's generator, seen through the trait that openraft draws from.
-#[derive(Debug)]
-pub struct NodeRng {
-    context: NodeContext,
-}
-
-impl rand08::RngCore for NodeRng {
-    fn next_u32(&mut self) -> u32 {
-        (self.next_u64() >> 32) as u32
-    }
-
-    fn next_u64(&mut self) -> u64 {
-        self.context.draw(Rng::draw)
-    }
-
-    fn fill_bytes(&mut self, destination: &mut [u8]) {
-        for chunk in destination.chunks_mut(8) {
-            let bytes = self.next_u64().to_le_bytes();
-            chunk.copy_from_slice(&bytes[..chunk.len()]);
-        }
-    }
-
-    fn try_fill_bytes(&mut self, destination: &mut [u8]) -> Result<(), rand08::Error> {
-        self.fill_bytes(destination);
-        Ok(())
-    }
-}
-
-/// tokio inside turmoil, with the node's context handed on to what is spawned.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct SimRuntime;
-
-impl AsyncRuntime for SimRuntime {
-    type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
-    type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
-    type Instant = TokioInstant;
-    type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> =
-        <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = NodeRng;
-    type OneshotSender<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
-    type OneshotReceiver<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
-    type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
-
-    fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
-    where
-        T: Future + OptionalSend + 'static,
-        T::Output: OptionalSend + 'static,
-    {
-        TokioRuntime::spawn(NodeContext::current().scope(future))
-    }
-
-    fn sleep(duration: Duration) -> Self::Sleep {
-        TokioRuntime::sleep(duration)
-    }
-
-    fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
-    }
-
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(
-        duration: Duration,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
-    }
-
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
-        deadline: Self::Instant,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
-    }
-
-    fn is_panic(join_error: &Self::JoinError) -> bool {
-        TokioRuntime::is_panic(join_error)
-    }
-
-    fn thread_rng() -> Self::ThreadLocalRng {
-        NodeRng {
-            context: NodeContext::current(),
-        }
-    }
-
-    fn oneshot<T>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>)
-    where
-        T: OptionalSend,
-    {
-        TokioRuntime::oneshot()
-    }
-}
-
-impl quorate_core::Runtime for SimRuntime {}
-
 /// A panic inside a simulated node fails the run by itself; a lock it held must
 /// not hide that behind a second panic.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -303,14 +227,15 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
 
     use std::sync::atomic::{AtomicU64, Ordering};
+    use std::time::Duration;
 
     use super::*;
 
     /// Counts on a spawned task, one a millisecond.
     async fn count(counter: Arc<AtomicU64>) {
-        let child = SimRuntime::spawn(async move {
+        let child = quorate_core::spawn(async move {
             loop {
-                SimRuntime::sleep(Duration::from_millis(1)).await;
+                tokio::time::sleep(Duration::from_millis(1)).await;
                 counter.fetch_add(1, Ordering::Relaxed);
             }
         });

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use quorate_core::{Core, ProposeError};
 use quorate_model::command::Command;
 use quorate_model::ids::{Epoch, NodeId, Revision};
@@ -17,7 +16,7 @@ use quorate_model::state::ClusterState;
 use crate::history::{Action, Answer, Object, Outcome};
 use crate::names;
 use crate::node::World;
-use crate::runtime::{SimRuntime, lock};
+use crate::runtime::lock;
 use quorate_checkers::linearizable::claims::{Holding, Life};
 use quorate_checkers::rng::Rng;
 
@@ -29,7 +28,7 @@ const CLIENT_IDS: u64 = 2;
 /// One client of one life of a node.
 pub struct Client {
     world: Arc<World>,
-    core: Core<SimRuntime>,
+    core: Core,
     life: Life,
     rng: Rng,
     /// Counted over the whole cluster; decides which objects it shares with
@@ -46,13 +45,7 @@ impl std::fmt::Debug for Client {
 }
 
 impl Client {
-    pub fn new(
-        world: Arc<World>,
-        core: Core<SimRuntime>,
-        life: Life,
-        number: u64,
-        rng: Rng,
-    ) -> Self {
+    pub fn new(world: Arc<World>, core: Core, life: Life, number: u64, rng: Rng) -> Self {
         Self {
             world,
             core,
@@ -68,7 +61,7 @@ impl Client {
             let action = self.choose();
             self.perform(action).await;
             let think = self.rng.below(self.world.plan.load.think_ms + 1);
-            SimRuntime::sleep(Duration::from_millis(think)).await;
+            tokio::time::sleep(Duration::from_millis(think)).await;
         }
     }
 
@@ -81,14 +74,14 @@ impl Client {
             if written.is_some() && self.perform(Action::Read(object)).await.is_some() {
                 return;
             }
-            SimRuntime::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
     /// Tells the cluster of this life, until it is heard.
     pub async fn announce(&mut self) {
         while self.perform(Action::Announce).await != Some(Answer::Done) {
-            SimRuntime::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 

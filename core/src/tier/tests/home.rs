@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
-use openraft::TokioRuntime;
 use quinn::{AsyncUdpSocket, Runtime};
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::ClusterName;
@@ -32,7 +31,7 @@ use crate::tier::{
     NodeSettings, Phase, Stage, Standing, Surroundings, Work, WorkError,
 };
 
-pub(super) type Node = CoreNode<TokioRuntime>;
+pub(super) type Node = CoreNode;
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);

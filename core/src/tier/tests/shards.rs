@@ -13,7 +13,7 @@ use crate::metrics::Role;
 use crate::shard::Shard;
 use crate::tier::keeper;
 
-type TestShard = Shard<openraft::TokioRuntime>;
+type TestShard = Shard;
 
 const SHARDS: usize = 2;
 

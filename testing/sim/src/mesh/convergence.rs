@@ -5,18 +5,17 @@ use std::sync::Arc;
 
 use quorate_core::tier::CoreNode;
 use quorate_core::{Core, Role};
-use quorate_wiring::Member;
 use quorate_model::client_id::ClientId;
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_model::topic_filter::TopicFilter;
 use quorate_model::view::ClusterView;
 use quorate_replicant::Standing;
+use quorate_wiring::Member;
 
 use crate::mesh::client::client_id;
 use crate::mesh::event::{Life, Observation, ViewDigest};
 use crate::mesh::invariants::{Holder, Record, Route};
 use crate::mesh::machine::Machine;
-use crate::runtime::SimRuntime;
 
 /// What is not as it should be yet; nothing once all has settled.
 pub fn unsettled(machines: &[Arc<Machine>]) -> Vec<String> {
@@ -51,7 +50,7 @@ pub fn unsettled(machines: &[Arc<Machine>]) -> Vec<String> {
 }
 
 /// What a node holds now, if it is far enough for that.
-pub fn look_at(member: &Member<SimRuntime>) -> Option<Observation> {
+pub fn look_at(member: &Member) -> Option<Observation> {
     match member {
         Member::Core(node) => {
             let seen = node.core()?.read_stale(|state| {
@@ -103,7 +102,7 @@ pub fn record(machines: &[Arc<Machine>], clients: u32) -> Record {
     }
 }
 
-fn first_core(machines: &[Arc<Machine>]) -> Option<(Core<SimRuntime>, CoreNode<SimRuntime>)> {
+fn first_core(machines: &[Arc<Machine>]) -> Option<(Core, CoreNode)> {
     let members = machines.iter().filter_map(|machine| machine.member());
     let mut cores = members.filter_map(|member| match member {
         Member::Core(node) => Some((node.core()?, node)),
@@ -179,10 +178,7 @@ fn check_broker(machine: &Machine) -> Result<(), String> {
 }
 
 /// Whether it leads, and how far it is.
-fn check_core(
-    node: &CoreNode<SimRuntime>,
-    machines: &[Arc<Machine>],
-) -> Result<(bool, u64), String> {
+fn check_core(node: &CoreNode, machines: &[Arc<Machine>]) -> Result<(bool, u64), String> {
     let Some(core) = node.core() else {
         return Err(format!("is {:?}", node.phase()));
     };

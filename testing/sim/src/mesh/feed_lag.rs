@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, TokioInstant};
+use openraft::TokioInstant;
 use quorate_core::Role;
-use quorate_wiring::Member;
 use quorate_model::command::Command;
 use quorate_model::topic_filter::TopicFilter;
+use quorate_wiring::Member;
 
 use crate::mesh::cluster::Cluster;
 use crate::mesh::convergence;
 use crate::mesh::machine::Machine;
 use crate::mesh::plan::MeshPlan;
 use crate::mesh::world::World;
-use crate::runtime::{SimRuntime, lock};
+use crate::runtime::lock;
 use crate::simulation::TICK;
 use quorate_model::mutant::Planted;
 
@@ -203,17 +203,17 @@ fn applied(machine: &Machine) -> u64 {
 
 /// Adds this replicant's part of the routes. One proposal is on its way; what has become due
 /// meanwhile is the next, as in a broker.
-pub async fn add_routes(member: Member<SimRuntime>, machine: u64, world: Arc<World>) {
+pub async fn add_routes(member: Member, machine: u64, world: Arc<World>) {
     let Some(changes_per_second) = world.plan.measured_changes else {
         return;
     };
     while !world.is_measuring.load(Ordering::Relaxed) {
-        SimRuntime::sleep(TICK).await;
+        tokio::time::sleep(TICK).await;
     }
     let began = TokioInstant::now();
     let mut added = 0;
     loop {
-        SimRuntime::sleep(TICK).await;
+        tokio::time::sleep(TICK).await;
         let all = began.elapsed().as_micros() as u64 * changes_per_second / 1_000_000;
         let due = all / world.plan.replicants;
         let filters = (added..due).map(|it| format!("site/{machine}/device/{it}/state"));

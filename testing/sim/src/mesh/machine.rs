@@ -7,16 +7,16 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use quorate_wiring::Member;
 use quorate_model::member::Roles;
 use quorate_model::node_name::NodeName;
+use quorate_wiring::Member;
 
 use crate::clock::SimClock;
 use crate::drive::Drive;
 use crate::mesh::process::Process;
 use crate::mesh::world::World;
 use crate::processor::Processor;
-use crate::runtime::{Gate, NodeContext, SimRuntime, lock};
+use crate::runtime::{Gate, NodeContext, lock};
 use quorate_checkers::rng::Rng;
 
 pub const PORT: u16 = 4370;
@@ -30,7 +30,7 @@ pub struct Machine {
     pub processor: Option<Arc<Processor>>,
     pub drive: Drive,
     lives: AtomicU64,
-    member: Mutex<Option<Member<SimRuntime>>>,
+    member: Mutex<Option<Member>>,
     /// Whether the broker may serve, by the clock of its process.
     may_serve: AtomicBool,
     /// Clients that have knocked; none if nobody serves them.
@@ -59,11 +59,11 @@ impl Machine {
     }
 
     /// What runs here, seen from outside.
-    pub fn member(&self) -> Option<Member<SimRuntime>> {
+    pub fn member(&self) -> Option<Member> {
         lock(&self.member).clone()
     }
 
-    pub fn set_member(&self, member: Member<SimRuntime>) {
+    pub fn set_member(&self, member: Member) {
         lock(&self.member).replace(member);
     }
 

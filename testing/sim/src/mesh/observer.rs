@@ -5,10 +5,10 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quorate_broker::Neighbours;
 use quorate_core::ApplyObserver;
-use quorate_wiring::Heeding;
 use quorate_model::change::Change;
 use quorate_model::reply::Applied;
 use quorate_model::state::ClusterState;
+use quorate_wiring::Heeding;
 
 use crate::mesh::event::{Cursor, Life, Observation, Step, ViewDigest};
 use crate::mesh::process::Process;

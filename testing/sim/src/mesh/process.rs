@@ -7,17 +7,16 @@ use std::{fmt, io};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft::AsyncRuntime;
 use quinn::AsyncUdpSocket;
 use quorate_broker::{Neighbours, Tenure, Turns};
 use quorate_core::tier::{
     CoreNode, DiskError, FaultPoint, JoinOrder, NodeIdentity, Phase, Surroundings,
 };
 use quorate_core::{IoMode, WallClock};
-use quorate_wiring::{ClusterPlane, Member, fence};
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_raft_store::{Engine, StoreError};
 use quorate_replicant::{self as replicant, Replicant, ReplicantIdentity};
+use quorate_wiring::{ClusterPlane, Member, fence};
 
 use crate::mesh::event::Observation;
 use crate::mesh::feed_lag;
@@ -26,7 +25,7 @@ use crate::mesh::observer::Observer;
 use crate::mesh::settings;
 use crate::mesh::world::World;
 use crate::process_disk::{DiskUser, ProcessDisk};
-use crate::runtime::{NodeContext, SimRuntime};
+use crate::runtime::NodeContext;
 use crate::tier::socket::SimSocket;
 use quorate_checkers::rng::Rng;
 
@@ -66,9 +65,9 @@ impl Process {
             return self.stop(&member.failed().await);
         }
         neighbours.serve(Tenure::Over);
-        SimRuntime::spawn(fence(member.clone(), neighbours.clone(), false));
+        quorate_core::spawn(fence(member.clone(), neighbours.clone(), false));
         let (id, world) = (self.machine.id, Arc::clone(&self.world));
-        SimRuntime::spawn(feed_lag::add_routes(member.clone(), id, world));
+        quorate_core::spawn(feed_lag::add_routes(member.clone(), id, world));
         let failure = tokio::select! {
             biased;
             failure = member.failed() => failure,
@@ -77,10 +76,7 @@ impl Process {
         self.stop(&failure)
     }
 
-    async fn start(
-        self: &Arc<Self>,
-        neighbours: &Neighbours,
-    ) -> Result<Member<SimRuntime>, String> {
+    async fn start(self: &Arc<Self>, neighbours: &Neighbours) -> Result<Member, String> {
         let hands = Arc::new(Hands(Arc::clone(self)));
         if !self.machine.roles.is_core() {
             let node = Replicant::start(settings::replicant(self, neighbours), hands);
@@ -94,18 +90,18 @@ impl Process {
             Arc::new(Observer::new(Arc::clone(self), neighbours.clone())),
         );
         let node = started.await.map_err(|error| error.to_string())?;
-        SimRuntime::spawn(join(node.clone()));
+        quorate_core::spawn(join(node.clone()));
         Ok(Member::Core(node))
     }
 
     /// Begins when the node may serve, as a process does.
-    async fn serve(&self, member: Member<SimRuntime>, neighbours: Neighbours) -> String {
+    async fn serve(&self, member: Member, neighbours: Neighbours) -> String {
         while neighbours.is_fenced() {
-            SimRuntime::sleep(LOOK).await;
+            tokio::time::sleep(LOOK).await;
         }
         let wait = Duration::from_millis(self.world.plan.visibility_wait_ms);
         let (plane, proposing) = ClusterPlane::new(member, wait);
-        SimRuntime::spawn(proposing);
+        quorate_core::spawn(proposing);
         let config = settings::broker(self);
         let turns = Turns::start(config, plane, neighbours.clone(), wall_now);
         let mut turns = match turns {
@@ -119,7 +115,7 @@ impl Process {
                 return error.to_string();
             }
             let pause = self.context.draw(|rng| rng.between(1, LONGEST_PAUSE_MS));
-            SimRuntime::sleep(Duration::from_millis(pause)).await;
+            tokio::time::sleep(Duration::from_millis(pause)).await;
         }
     }
 
@@ -146,7 +142,7 @@ impl Process {
         IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
             let longest = process.world.plan.sync_ms * 1_000;
             let lasts = process.context.draw(|rng| rng.below(longest + 1));
-            SimRuntime::sleep(Duration::from_micros(lasts)).boxed()
+            tokio::time::sleep(Duration::from_micros(lasts)).boxed()
         }))
     }
 
@@ -162,7 +158,7 @@ impl Process {
 }
 
 /// Has a core that is in no cluster ask the first one to let it in.
-async fn join(node: CoreNode<SimRuntime>) {
+async fn join(node: CoreNode) {
     while node.phase() != Phase::Member {
         if node.phase() == Phase::Idle {
             let order = JoinOrder {
@@ -173,7 +169,7 @@ async fn join(node: CoreNode<SimRuntime>) {
             // It is tried again.
             let _ = node.join(order).await;
         }
-        SimRuntime::sleep(LOOK).await;
+        tokio::time::sleep(LOOK).await;
     }
 }
 

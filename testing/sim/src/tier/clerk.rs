@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use quorate_core::tier::{CoreNode, LeaveError};
 use quorate_model::node_name::NodeName;
 use quorate_model::token::TokenRole;
 
-use crate::runtime::{SimRuntime, lock};
+use crate::runtime::lock;
 use crate::tier::event::Observation;
 use crate::tier::process::Process;
 
@@ -19,18 +18,18 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 
 pub struct Clerk {
     process: Arc<Process>,
-    node: CoreNode<SimRuntime>,
+    node: CoreNode,
 }
 
 impl Clerk {
-    pub fn new(process: Arc<Process>, node: CoreNode<SimRuntime>) -> Self {
+    pub fn new(process: Arc<Process>, node: CoreNode) -> Self {
         Self { process, node }
     }
 
     pub async fn run(self) {
         let id = self.process.machine.id;
         loop {
-            SimRuntime::sleep(LOOK).await;
+            tokio::time::sleep(LOOK).await;
             let order = lock(&self.process.world.desk).take_order(id);
             if let Some(order) = order {
                 self.create_token(order.slot).await;
@@ -70,7 +69,7 @@ impl Clerk {
         let result = result.map_or_else(|error| error.to_string(), |()| "done".to_owned());
         self.tell(format!("removes {name} by force: {result}"));
         if is_open {
-            SimRuntime::sleep(AGAIN).await;
+            tokio::time::sleep(AGAIN).await;
             lock(&self.process.world.desk).removals.push(name);
         }
     }

@@ -8,7 +8,7 @@ use quorate_core::tier::{CoreNode, Membership, Phase, Stage};
 use quorate_core::{Core, CoreMetrics, Role};
 use quorate_model::ids::{ClusterId, NodeId};
 
-use crate::runtime::{SimRuntime, lock};
+use crate::runtime::lock;
 use crate::tier::event::Seat;
 use crate::tier::invariants::Final;
 use crate::tier::machine::Machine;
@@ -72,11 +72,7 @@ fn id_in(machine: &Machine, cluster: ClusterId) -> Option<NodeId> {
     (membership.cluster == cluster).then_some(membership.node)
 }
 
-fn check_inside(
-    node: &CoreNode<SimRuntime>,
-    target: ClusterId,
-    ids: &BTreeSet<NodeId>,
-) -> Result<(), String> {
+fn check_inside(node: &CoreNode, target: ClusterId, ids: &BTreeSet<NodeId>) -> Result<(), String> {
     let (membership, core) = settled_member(node)?;
     if membership.cluster != target {
         return Err(String::from("is not in the cluster"));
@@ -90,7 +86,7 @@ fn check_inside(
     }
 }
 
-fn check_outside(node: &CoreNode<SimRuntime>, target: ClusterId) -> Result<(), String> {
+fn check_outside(node: &CoreNode, target: ClusterId) -> Result<(), String> {
     if node.phase() == Phase::Removed {
         return Ok(());
     }
@@ -101,7 +97,7 @@ fn check_outside(node: &CoreNode<SimRuntime>, target: ClusterId) -> Result<(), S
     check_group(node, &core, &BTreeSet::from([membership.node]))
 }
 
-fn settled_member(node: &CoreNode<SimRuntime>) -> Result<(Membership, Core<SimRuntime>), String> {
+fn settled_member(node: &CoreNode) -> Result<(Membership, Core), String> {
     let identity = node.identity();
     let phase = node.phase();
     match (identity.membership(), node.core()) {
@@ -118,11 +114,7 @@ fn settled_member(node: &CoreNode<SimRuntime>) -> Result<(Membership, Core<SimRu
 
 /// The voters, of the cluster and of its message log, the members and those who are wanted are
 /// the same, and nothing is under way.
-fn check_group(
-    node: &CoreNode<SimRuntime>,
-    core: &Core<SimRuntime>,
-    ids: &BTreeSet<NodeId>,
-) -> Result<(), String> {
+fn check_group(node: &CoreNode, core: &Core, ids: &BTreeSet<NodeId>) -> Result<(), String> {
     let shards = node.shards();
     if shards.is_empty() {
         return Err(String::from("has no message log"));
@@ -159,7 +151,7 @@ fn check_voters(metrics: &CoreMetrics, ids: &BTreeSet<NodeId>) -> Result<(), Str
 }
 
 /// It trusts the authorities that the cluster has, and the newest made its certificate.
-fn check_trust(membership: &Membership, core: &Core<SimRuntime>) -> Result<(), String> {
+fn check_trust(membership: &Membership, core: &Core) -> Result<(), String> {
     let known = core.read_stale(|state| {
         let authorities = state.authorities();
         let known = authorities.map(|(serial, known)| (serial, known.certificate.clone()));

@@ -9,13 +9,12 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft::AsyncRuntime;
 use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
 use quorate_transport::{Environment, Resolve};
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
-use crate::runtime::{NodeContext, SimRuntime};
+use crate::runtime::NodeContext;
 use quorate_checkers::rng::Rng;
 
 /// The environment of one process; its draws follow from the process's seed.
@@ -44,7 +43,7 @@ impl quinn::Runtime for QuicRuntime {
     }
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        SimRuntime::spawn(task);
+        quorate_core::spawn(task);
     }
 
     fn wrap_udp_socket(&self, _: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -10,7 +10,7 @@ use quorate_model::node_name::NodeName;
 
 use crate::clock::SimClock;
 use crate::drive::Drive;
-use crate::runtime::{Gate, NodeContext, SimRuntime, lock};
+use crate::runtime::{Gate, NodeContext, lock};
 use crate::tier::process::Process;
 use crate::tier::world::World;
 use quorate_checkers::rng::Rng;
@@ -28,7 +28,7 @@ pub struct Machine {
     home: AtomicU8,
     lives: AtomicU64,
     pub drive: Drive,
-    node: Mutex<Option<CoreNode<SimRuntime>>>,
+    node: Mutex<Option<CoreNode>>,
 }
 
 impl Machine {
@@ -61,11 +61,11 @@ impl Machine {
     }
 
     /// The running node, if the process runs.
-    pub fn node(&self) -> Option<CoreNode<SimRuntime>> {
+    pub fn node(&self) -> Option<CoreNode> {
         lock(&self.node).clone()
     }
 
-    pub fn set_node(&self, node: CoreNode<SimRuntime>) {
+    pub fn set_node(&self, node: CoreNode) {
         lock(&self.node).replace(node);
     }
 

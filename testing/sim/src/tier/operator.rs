@@ -4,13 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use quorate_core::tier::{CoreNode, JoinError, JoinOrder, Phase, Stage, WorkError};
 use quorate_model::reply::Rejection;
 use quorate_model::rules::JoinRefusal;
 use quorate_transport::admission::{AdmissionRefusal, AskError};
 
-use crate::runtime::{NodeContext, SimRuntime, lock};
+use crate::runtime::{NodeContext, lock};
 use crate::tier::event::Observation;
 use crate::tier::plan::Goal;
 use crate::tier::process::Process;
@@ -22,12 +21,12 @@ const PATIENCE_LOOKS: usize = 200;
 
 pub struct Operator {
     process: Arc<Process>,
-    node: CoreNode<SimRuntime>,
+    node: CoreNode,
     shown: Option<Observation>,
 }
 
 impl Operator {
-    pub fn new(process: Arc<Process>, node: CoreNode<SimRuntime>) -> Self {
+    pub fn new(process: Arc<Process>, node: CoreNode) -> Self {
         Self {
             process,
             node,
@@ -37,7 +36,7 @@ impl Operator {
 
     pub async fn run(mut self) {
         loop {
-            SimRuntime::sleep(LOOK).await;
+            tokio::time::sleep(LOOK).await;
             let is_inside = self.publish();
             if self.process.world.plan.search.is_some() {
                 continue;
@@ -102,7 +101,7 @@ impl Operator {
     /// all have left while it was down.
     async fn lose_patience(&self) {
         for look in 0..PATIENCE_LOOKS {
-            SimRuntime::sleep(LOOK).await;
+            tokio::time::sleep(LOOK).await;
             if self.node.phase() != Phase::Joining {
                 return;
             }
@@ -141,12 +140,12 @@ impl Operator {
 
     async fn join(&self) {
         let Some((slot, core)) = self.choose_core() else {
-            return SimRuntime::sleep(RETRY).await;
+            return tokio::time::sleep(RETRY).await;
         };
         for _ in 0..TOKEN_LOOKS {
             let token = lock(&self.process.world.desk).token(slot);
             let Some(token) = token else {
-                SimRuntime::sleep(LOOK).await;
+                tokio::time::sleep(LOOK).await;
                 continue;
             };
             let order = JoinOrder {
@@ -197,7 +196,7 @@ impl Operator {
             if !matches!(self.node.phase(), Phase::Joining | Phase::Leaving) {
                 break;
             }
-            SimRuntime::sleep(LOOK).await;
+            tokio::time::sleep(LOOK).await;
         }
         let outcome = self.node.watch_work().borrow().clone();
         if let Some(outcome) = outcome.and_then(|work| work.outcome) {
@@ -208,7 +207,7 @@ impl Operator {
             let outcome = outcome.unwrap_or_else(|error| format!("nothing done: {error}"));
             self.tell(outcome);
         }
-        SimRuntime::sleep(RETRY).await;
+        tokio::time::sleep(RETRY).await;
     }
 
     fn tell(&self, what: String) {

@@ -8,7 +8,6 @@ use std::{fmt, io};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft::AsyncRuntime;
 use quinn::AsyncUdpSocket;
 use quorate_core::IoMode;
 use quorate_core::tier::{CoreNode, DiskError, FaultPoint, NodeIdentity, Surroundings};
@@ -16,7 +15,7 @@ use quorate_model::ids::NodeId;
 use quorate_raft_store::{Engine, StoreError};
 
 use crate::process_disk::{DiskUser, ProcessDisk};
-use crate::runtime::{NodeContext, SimRuntime, lock};
+use crate::runtime::{NodeContext, lock};
 use crate::tier::clerk::Clerk;
 use crate::tier::event::Observation;
 use crate::tier::machine::{Machine, PORT};
@@ -59,7 +58,7 @@ impl Process {
     }
 
     /// Whether the node is in the cluster that all are to join.
-    pub fn is_in_target(&self, node: &CoreNode<SimRuntime>) -> bool {
+    pub fn is_in_target(&self, node: &CoreNode) -> bool {
         let target = lock(&self.world.desk).target;
         let identity = node.identity();
         let cluster = identity.membership().map(|membership| membership.cluster);
@@ -89,15 +88,15 @@ impl Process {
             Arc::clone(&self.machine.clock) as _,
             Arc::new(Observer::new(Arc::clone(&self))),
         );
-        let node: CoreNode<SimRuntime> = match started.await {
+        let node: CoreNode = match started.await {
             Ok(node) => node,
             Err(error) => return self.stop(&error.to_string()),
         };
         self.machine.set_node(node.clone());
-        SimRuntime::spawn(Operator::new(Arc::clone(&self), node.clone()).run());
-        SimRuntime::spawn(Clerk::new(Arc::clone(&self), node.clone()).run());
-        SimRuntime::spawn(Rotator::new(Arc::clone(&self), node.clone()).run());
-        SimRuntime::spawn(Writer::new(Arc::clone(&self), node.clone(), life).run());
+        quorate_core::spawn(Operator::new(Arc::clone(&self), node.clone()).run());
+        quorate_core::spawn(Clerk::new(Arc::clone(&self), node.clone()).run());
+        quorate_core::spawn(Rotator::new(Arc::clone(&self), node.clone()).run());
+        quorate_core::spawn(Writer::new(Arc::clone(&self), node.clone(), life).run());
         Scribe::start(&self, &node, life);
         let failure = node.failed().await;
         self.stop(&failure)
@@ -128,7 +127,7 @@ impl Process {
         IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
             let longest = process.machine.sync_ms.load(Ordering::Relaxed) * 1_000;
             let lasts = process.context.draw(|rng| rng.below(longest + 1));
-            SimRuntime::sleep(Duration::from_micros(lasts)).boxed()
+            tokio::time::sleep(Duration::from_micros(lasts)).boxed()
         }))
     }
 }

@@ -4,11 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use quorate_core::tier::{CoreNode, QueryError};
 use quorate_model::reply::Rejection;
 
-use crate::runtime::{SimRuntime, lock};
+use crate::runtime::lock;
 use crate::tier::desk::Rotation;
 use crate::tier::event::Observation;
 use crate::tier::process::Process;
@@ -17,18 +16,18 @@ const LOOK: Duration = Duration::from_millis(400);
 
 pub struct Rotator {
     process: Arc<Process>,
-    node: CoreNode<SimRuntime>,
+    node: CoreNode,
 }
 
 impl Rotator {
-    pub fn new(process: Arc<Process>, node: CoreNode<SimRuntime>) -> Self {
+    pub fn new(process: Arc<Process>, node: CoreNode) -> Self {
         Self { process, node }
     }
 
     pub async fn run(self) {
         let id = self.process.machine.id;
         loop {
-            SimRuntime::sleep(LOOK).await;
+            tokio::time::sleep(LOOK).await;
             let wanted = lock(&self.process.world.desk).rotation_by(id);
             match wanted {
                 Some(Rotation::Begin) => self.begin().await,

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use quorate_core::tier::CoreNode;
 use quorate_model::command::Command;
 use quorate_model::ids::{Epoch, MessageNumber, Revision, SessionId};
 use quorate_model::shard::{KeptMessage, MessageWriter, PublishId, UnreleasedId};
 
-use crate::runtime::{NodeContext, SimRuntime, lock};
+use crate::runtime::{NodeContext, lock};
 use crate::tier::log_book::{GOES_ELSEWHERE, Note};
 use crate::tier::process::Process;
 
@@ -20,28 +19,28 @@ const REST_BYTES: usize = 2_000;
 
 pub struct Scribe {
     process: Arc<Process>,
-    member: CoreNode<SimRuntime>,
+    member: CoreNode,
     life: u64,
     written: u64,
 }
 
 impl Scribe {
     /// Runs as long as the process does.
-    pub fn start(process: &Arc<Process>, member: &CoreNode<SimRuntime>, life: u64) {
+    pub fn start(process: &Arc<Process>, member: &CoreNode, life: u64) {
         let scribe = || Self {
             process: Arc::clone(process),
             member: member.clone(),
             life,
             written: 0,
         };
-        SimRuntime::spawn(scribe().write());
-        SimRuntime::spawn(scribe().read());
+        quorate_core::spawn(scribe().write());
+        quorate_core::spawn(scribe().read());
     }
 
     async fn write(mut self) {
         while self.process.world.is_loading() {
             let pause = NodeContext::current().draw(|rng| rng.between(100, 600));
-            SimRuntime::sleep(Duration::from_millis(pause)).await;
+            tokio::time::sleep(Duration::from_millis(pause)).await;
             if self.process.is_inside() {
                 self.write_some().await;
             }
@@ -114,7 +113,7 @@ impl Scribe {
             // It may have left meanwhile.
             let Some(portion) = read.filter(|_| process.is_inside()) else {
                 next = MessageNumber::default();
-                SimRuntime::sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
             next = portion.next;

@@ -19,13 +19,12 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use openraft::AsyncRuntime;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::oneshot;
 use turmoil::net::UdpSocket;
 
-use crate::runtime::{SimRuntime, lock};
+use crate::runtime::lock;
 
 /// What does not fit is lost, as by any kernel.
 const INBOX_DATAGRAMS: usize = 4096;
@@ -62,7 +61,7 @@ impl SimSocket {
         let inbox = Arc::<Mutex<Inbox>>::default();
         let (held, released) = oneshot::channel();
         let weak = Arc::downgrade(&port);
-        SimRuntime::spawn(keep(port, Arc::clone(&inbox), released));
+        quorate_core::spawn(keep(port, Arc::clone(&inbox), released));
         Ok(Arc::new(Self {
             local,
             port: weak,

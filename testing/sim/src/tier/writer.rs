@@ -4,24 +4,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use quorate_core::tier::CoreNode;
 use quorate_model::command::Command;
 use quorate_model::reply::Reply;
 
-use crate::runtime::{NodeContext, SimRuntime, lock};
+use crate::runtime::{NodeContext, lock};
 use crate::tier::event::Observation;
 use crate::tier::process::Process;
 
 pub struct Writer {
     process: Arc<Process>,
-    node: CoreNode<SimRuntime>,
+    node: CoreNode,
     life: u64,
     written: u64,
 }
 
 impl Writer {
-    pub fn new(process: Arc<Process>, node: CoreNode<SimRuntime>, life: u64) -> Self {
+    pub fn new(process: Arc<Process>, node: CoreNode, life: u64) -> Self {
         Self {
             process,
             node,
@@ -33,7 +32,7 @@ impl Writer {
     pub async fn run(mut self) {
         while self.process.world.is_loading() {
             let pause = NodeContext::current().draw(|rng| rng.between(50, 250));
-            SimRuntime::sleep(Duration::from_millis(pause)).await;
+            tokio::time::sleep(Duration::from_millis(pause)).await;
             self.write().await;
         }
     }
