@@ -248,5 +248,4 @@ pub enum Command {
     },
 }
 
-#[allow(clippy::disallowed_methods, reason = "compile-time check")]
 const _: () = assert!(size_of::<ArchivedCommand>() <= 32);

@@ -41,7 +41,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[allow(clippy::disallowed_methods, reason = "checks the layout")]
     fn keeps_every_length() {
         assert_eq!(size_of::<CompactText>(), 24);
         for length in 0..60 {

@@ -31,7 +31,7 @@ fn writes_survive_a_full_restart() {
 
 #[test]
 fn writes_survive_joins_and_leaves() {
-    under_writes(|cluster, writer, home| grow_and_shrink(cluster, writer, home));
+    under_writes(grow_and_shrink);
 }
 
 #[test]

@@ -229,6 +229,8 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::Duration;
 
+    use openraft::AsyncRuntime;
+
     use super::*;
 
     /// Counts on a spawned task, one a millisecond.
@@ -279,7 +281,9 @@ mod tests {
             let context = NodeContext::new(Rng::new(seed), Arc::default());
             futures::executor::block_on(context.scope(async {
                 (0..4)
-                    .map(|_| rand08::RngCore::next_u64(&mut SimRuntime::thread_rng()))
+                    .map(
+                        |_| rand08::RngCore::next_u64(&mut quorate_core::RaftRuntime::thread_rng()),
+                    )
                     .collect::<Vec<_>>()
             }))
         };

@@ -12,7 +12,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
 use super::matrix::Transport;
-use crate::support::node::{AWAIT_ROUTES, Node};
+use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::until;
 
@@ -81,7 +81,7 @@ impl Served {
 }
 
 fn listeners(home: &TempDir, ports: &Ports) -> Vec<String> {
-    let mut sets = vec![AWAIT_ROUTES.to_owned()];
+    let mut sets = Vec::new();
     for (transport, port) in Transport::ALL.into_iter().zip(ports) {
         let listener = format!("listeners.{}.default", transport.name());
         sets.push(format!("{listener}.bind=127.0.0.1:{port}"));

@@ -23,9 +23,6 @@ const HOUR_S: u64 = 3_600;
 
 /// Setting that selects `Timing::FAST`.
 pub(crate) const FAST_TIMING: &str = "cluster.timing=fast";
-/// Setting that delays a SUBACK until every node has the route, even on a busy machine. Not for
-/// tests that subscribe while a replicant is unreachable.
-pub(crate) const AWAIT_ROUTES: &str = "subscribe.visibility_wait=30s";
 
 pub(crate) struct Node {
     pub(crate) name: String,

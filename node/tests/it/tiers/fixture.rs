@@ -27,21 +27,12 @@ pub(crate) struct Replicant {
 
 impl Tiers {
     pub(crate) fn start(home: &Path, cores: usize, replicants: usize) -> Self {
-        Self::start_with(home, cores, replicants, &[])
-    }
-
-    /// Like [`Self::start`], with extra `--set` values for the replicants.
-    pub(crate) fn start_with(home: &Path, cores: usize, replicants: usize, sets: &[&str]) -> Self {
         let mut tiers = Self {
             cores: Cluster::form(home, cores),
             replicants: Vec::new(),
         };
         for number in 1..=replicants {
-            let mut replicant = tiers.new_replicant(home, &format!("rep{number}"));
-            replicant
-                .node
-                .sets
-                .extend(sets.iter().map(ToString::to_string));
+            let replicant = tiers.new_replicant(home, &format!("rep{number}"));
             tiers.add(replicant);
         }
         tiers

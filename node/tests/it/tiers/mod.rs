@@ -21,28 +21,18 @@ use fixture::Tiers;
 use quorate_faults::LoopDisk;
 
 use crate::support::load::{heavy_if_full, scaled};
-use crate::support::node::AWAIT_ROUTES;
 
 /// Runs `scenario` on three cores and three replicants with default timeouts.
 fn with_tiers(scenario: impl FnOnce(&mut Tiers)) {
-    run(&[], scenario);
-}
-
-/// For scenarios that publish on another node immediately after a SUBACK.
-fn with_synced_routes(scenario: impl FnOnce(&mut Tiers)) {
-    run(&[AWAIT_ROUTES], scenario);
-}
-
-fn run(sets: &[&str], scenario: impl FnOnce(&mut Tiers)) {
     let _heavy = heavy_if_full();
     let home = tempfile::tempdir().unwrap();
-    let mut tiers = Tiers::start_with(home.path(), 3, 3, sets);
+    let mut tiers = Tiers::start(home.path(), 3, 3);
     scenario(&mut tiers);
 }
 
 #[test]
 fn messages_are_routed_between_nodes() {
-    with_synced_routes(|tiers| {
+    with_tiers(|tiers| {
         messages::every_pair(tiers);
         messages::seen_by_all_after_the_suback(tiers, scaled(400, 10_000));
         messages::nobody_listens(tiers);
@@ -56,7 +46,7 @@ fn messages_are_routed_between_nodes() {
 
 #[test]
 fn shared_subscriptions_span_nodes() {
-    with_synced_routes(|tiers| {
+    with_tiers(|tiers| {
         messages::shared_among_nodes(tiers);
         messages::shared_with_who_is_there(tiers);
         messages::shared_when_a_node_stops(tiers);
