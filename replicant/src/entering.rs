@@ -11,14 +11,12 @@ use quorate_model::member::Roles;
 use quorate_transport::admission::{
     AdmissionRefusal, Applicant, AskError, Asking, MeetError, MeetingRefusal, Seeker, places,
 };
-use quorate_transport::{NodeKey, VisitError};
+use quorate_transport::{Backoff, NodeKey, VisitError};
 use tokio::time::Instant;
 
 use crate::identity::{Membership, ReplicantIdentity};
 use crate::inner::{Inner, locked};
 
-/// Between two attempts.
-const PAUSE: Duration = Duration::from_secs(1);
 const MOST_TOLD: usize = 100;
 /// A cluster that is there lets a node in sooner.
 const LONG: Duration = Duration::from_secs(15);
@@ -54,6 +52,7 @@ pub(crate) async fn enter(inner: &Inner) -> Membership {
     let (began, mut is_long) = (Instant::now(), false);
     let mut turn = 0;
     let mut told = BTreeSet::new();
+    let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
     loop {
         let error = match attempt(inner, turn).await {
             Ok(membership) => return membership,
@@ -73,7 +72,7 @@ pub(crate) async fn enter(inner: &Inner) -> Membership {
         }
         *locked(&inner.obstacle) = Some(error);
         turn += 1;
-        tokio::time::sleep(PAUSE).await;
+        backoff.wait().await;
     }
 }
 

@@ -1,17 +1,14 @@
 //! Tells the cluster of each life of this node, and of what its clients want.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use quorate_model::command::Command;
 use quorate_model::ids::Incarnation;
 use quorate_model::reply::{Rejection, Reply, RequestRejection};
-use quorate_transport::Transport;
+use quorate_transport::{Backoff, Transport};
 
 use crate::inner::{Inner, locked};
 use crate::proposer::ProposeError;
-
-const PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(inner: &Inner, transport: &Transport) {
     let mut applied = inner.applied.subscribe();
@@ -61,6 +58,7 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
 
 /// Returns when the cluster knows of this life; false if that cannot be.
 async fn say_up(inner: &Inner, transport: &Transport) -> bool {
+    let mut backoff = Backoff::default();
     loop {
         let up = Command::MemberUp {
             incarnation: inner.origin().incarnation,
@@ -94,7 +92,7 @@ async fn say_up(inner: &Inner, transport: &Transport) -> bool {
         {
             return false;
         }
-        tokio::time::sleep(PAUSE).await;
+        backoff.wait().await;
     }
 }
 

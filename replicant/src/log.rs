@@ -63,10 +63,16 @@ impl Replicant {
         if !*self.inner.is_settled.borrow() {
             return Err(undecided("this node's clients are not announced yet"));
         }
-        let followed = self.followed();
+        let mut upstream = self.inner.followed.subscribe();
+        let followed = upstream.borrow_and_update().clone();
         let (core, transport) = followed.ok_or_else(|| undecided("no core is followed"))?;
         let answer = transport.call(core, Service::Log, request.encode().into(), patience);
-        let answer = answer.await.map_err(undecided)?;
+        let switched = upstream.wait_for(|it| it.as_ref().is_some_and(|(next, _)| *next != core));
+        let answer = tokio::select! {
+            biased;
+            answer = answer => answer.map_err(undecided)?,
+            _ = switched => return Err(undecided("the replicant switched to another core")),
+        };
         match LogAnswer::decode(&answer).map_err(undecided)? {
             LogAnswer::Refused(refusal) => Err(refusal),
             answer => Ok(answer),

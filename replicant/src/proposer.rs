@@ -7,13 +7,12 @@ use quorate_model::feed::{FeedAnswer, FeedRefusal, FeedRequest};
 use quorate_model::ids::{Origin, Revision, Sequence};
 use quorate_model::reply::{Replies, Reply, RequestRejection};
 use quorate_model::wire;
-use quorate_transport::Service;
+use quorate_transport::{Backoff, Service};
 
 use crate::inner::Inner;
 
 /// A core may have to wait for an election before it can answer.
 const CALL: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(20);
 
 /// Several commands took effect, all at one revision; this node's view has come to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,6 +99,7 @@ impl Inner {
         read: impl Fn(&[u8]) -> Result<Result<Vec<u8>, FeedRefusal>, String>,
     ) -> Result<Replies, ProposeError> {
         let mut followed = self.followed.subscribe();
+        let mut backoff = Backoff::default();
         loop {
             let target = followed.borrow_and_update().clone();
             let Some((core, transport)) = target else {
@@ -127,7 +127,11 @@ impl Inner {
                 ))) => return Err(ProposeError::Refused(refusal)),
                 other => tracing::debug!(%core, ?other, "a request is sent again"),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::select! {
+                biased;
+                Ok(()) = followed.changed() => backoff.reset(),
+                () = backoff.wait() => {}
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_model::control::ControlRequest;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::mutant::Mutant;
-use quorate_transport::{FlowReceiver, FlowSender, Service, Transport};
+use quorate_transport::{Backoff, FlowReceiver, FlowSender, Service, Transport};
 
 use super::batch::Frame;
 use super::courier::Inner;
@@ -21,13 +21,13 @@ const OPEN: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(750);
 /// How often a node is tried that can only be reached by way of a core.
 const TRY_AGAIN: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(50);
 /// A node that is let in may get messages before its broker is there. It gets them again.
 const BROKER_STARTS: Duration = Duration::from_millis(50);
 
 /// Sends what is put on the line, over one connection after the other, until it ends.
 pub(super) async fn run(inner: Arc<Inner>, line: Arc<Line>) {
     let mut detours = 0;
+    let mut backoff = Backoff::default();
     while !line.is_over() {
         // Two nodes whose clients have nothing to say to each other need no connection.
         if !line.has_news() {
@@ -38,6 +38,7 @@ pub(super) async fn run(inner: Arc<Inner>, line: Arc<Line>) {
             return;
         };
         let to = line.to.node;
+        let started = tokio::time::Instant::now();
         let is_reached = match transport.open_flow(to, Service::Messages, OPEN).await {
             Ok(flow) => tokio::select! {
                 () = drive(&line, flow) => true,
@@ -57,7 +58,11 @@ pub(super) async fn run(inner: Arc<Inner>, line: Arc<Line>) {
                 begin_again(&inner, &line);
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        // Back off only while attempts end quickly.
+        if started.elapsed() >= OPEN {
+            backoff.reset();
+        }
+        backoff.wait().await;
     }
 }
 

@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use quorate_model::control::{ControlAnswer, ControlRequest};
 use quorate_model::ids::{NodeId, Timestamp};
+use quorate_transport::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -19,8 +20,6 @@ use crate::tier::control::{Control, REPORT_TIMEOUT, ask};
 
 /// How far a clock is off by then that was right the last time is not worth a word.
 const ASK_EVERY: Duration = Duration::from_secs(5);
-/// As long as nobody has been found to agree with.
-const PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct CommonTime {
     /// What they said, and when. From then on it goes by this machine's monotonic clock.
@@ -41,6 +40,7 @@ impl CommonTime {
 
     /// Asks the other voters again and again.
     pub(crate) async fn follow(self: Arc<Self>, control: Arc<Control>) {
+        let mut backoff = Backoff::default();
         loop {
             let voters = control.core.metrics().voters;
             let others = voters.iter().filter(|voter| **voter != control.core.node());
@@ -50,9 +50,10 @@ impl CommonTime {
             let mut times: Vec<Timestamp> = times.collect();
             times.push(control.clock.now());
             let Some(time) = common(times, voters.len()) else {
-                tokio::time::sleep(PAUSE).await;
+                backoff.wait().await;
                 continue;
             };
+            backoff.reset();
             self.agreed.send_replace(Some((now, time)));
             tokio::time::sleep(ASK_EVERY).await;
         }

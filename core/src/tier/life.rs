@@ -12,8 +12,8 @@ use quinn::AsyncUdpSocket;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_transport::admission::PeerHint;
 use quorate_transport::{
-    Caller, Courier, FlowReceiver, Hello, KnownPeer, Link, LinkError, Parts, PeerDirectory, Serve,
-    Service, Transport, hand_over,
+    Backoff, Caller, Courier, FlowReceiver, Hello, KnownPeer, Link, LinkError, Parts,
+    PeerDirectory, Serve, Service, Transport, hand_over,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -37,7 +37,6 @@ use crate::tier::shards::Shards;
 use crate::tier::{autoclean, disk_space, keeper, overflow, wills};
 
 pub(crate) const GOODBYE: Duration = Duration::from_secs(1);
-pub(crate) const ANNOUNCE_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Life {
     pub(crate) node: NodeId,
@@ -281,8 +280,9 @@ fn start_transport(
 /// Lets a core that this node knows know where this node is: its own attempts
 /// may go to an address of before, and pause after they failed.
 async fn introduce(control: Arc<Control>, directory: Arc<PeerDirectory>, to: NodeId) {
+    let mut backoff = Backoff::default();
     while control.ask_report(to).await.is_none() && directory.entry(to).is_some() {
-        tokio::time::sleep(ANNOUNCE_PAUSE).await;
+        backoff.wait().await;
     }
 }
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 use quorate_model::command::Command;
 use quorate_model::ids::Incarnation;
 use quorate_model::reply::{Rejection, RequestRejection};
-use quorate_transport::Refusal;
+use quorate_transport::{Backoff, Refusal};
 use tokio::sync::watch;
 
 use crate::proposer::ProposeError;
 use crate::tier::admission;
-use crate::tier::life::{ANNOUNCE_PAUSE, GOODBYE, Life};
+use crate::tier::life::{GOODBYE, Life};
 use crate::tier::node::World;
 
 /// How often a node without a vote asks others whether it is still wanted.
@@ -88,11 +88,12 @@ async fn announce_until_known(
     outlook: &watch::Sender<Outlook>,
 ) -> Outlook {
     let mut changed = life.roster.watch();
+    let mut backoff = Backoff::default();
     loop {
         match propose_up(world, life, incarnation).await {
             Ok(()) => break,
             Err(Some(end)) => return end,
-            Err(None) => tokio::time::sleep(ANNOUNCE_PAUSE).await,
+            Err(None) => backoff.wait().await,
         }
     }
     outlook.send_replace(Outlook::Up);

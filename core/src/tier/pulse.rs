@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_model::command::Command;
 use quorate_model::control::{ControlAnswer, ControlRequest};
 use quorate_model::ids::{Origin, Revision};
+use quorate_transport::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -14,7 +15,6 @@ use crate::metrics::Role;
 use crate::observer::ApplyObserver;
 use crate::tier::control::{self, Control};
 
-const PAUSE: Duration = Duration::from_millis(100);
 /// However many nodes arrive, the leader is not told of them more often.
 const APART: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -66,6 +66,7 @@ impl Pulse {
     /// Has the leader know once a second who lives.
     pub(crate) async fn renew(self: Arc<Self>) {
         let interval = self.control.core.config().timing.lease_renewal;
+        let mut backoff = Backoff::default();
         loop {
             let heard = self.followers.heard();
             let followers = heard.iter().map(|(life, _)| *life);
@@ -74,9 +75,10 @@ impl Pulse {
                 let asked = Instant::now();
                 let answer = self.ask(ControlRequest::Renew { lives }).await;
                 let Some(ControlAnswer::Renewed { lives, decided }) = answer else {
-                    tokio::time::sleep(PAUSE).await;
+                    backoff.wait().await;
                     continue;
                 };
+                backoff.reset();
                 self.granted.send_replace(Some(Arc::new(Grant {
                     asked,
                     heard,
@@ -116,6 +118,7 @@ impl Pulse {
     /// Has it know how far they are, whenever that changes.
     pub(crate) async fn report(self: Arc<Self>) {
         let mut applied = self.control.core.watch_applied();
+        let mut backoff = Backoff::default();
         loop {
             let mut heeded = self.followers.take_progress();
             if let Some(own) = self.own {
@@ -128,10 +131,11 @@ impl Pulse {
             if !heeded.is_empty() {
                 let answer = self.ask(ControlRequest::Progress { heeded }).await;
                 let Some(ControlAnswer::Watermark(revision)) = answer else {
-                    tokio::time::sleep(PAUSE).await;
+                    backoff.wait().await;
                     self.followers.tell_all_again();
                     continue;
                 };
+                backoff.reset();
                 self.raise(revision);
             }
             tokio::select! {
@@ -143,12 +147,16 @@ impl Pulse {
 
     /// Learns from it how far all nodes are.
     pub(crate) async fn learn(self: Arc<Self>) {
+        let mut backoff = Backoff::default();
         loop {
             let known = *self.watermark.borrow();
             match self.ask(ControlRequest::Watermark { known }).await {
-                Some(ControlAnswer::Watermark(revision)) => self.raise(revision),
+                Some(ControlAnswer::Watermark(revision)) => {
+                    backoff.reset();
+                    self.raise(revision);
+                }
                 _ => {
-                    tokio::time::sleep(PAUSE).await;
+                    backoff.wait().await;
                     // Another leader has to be told all of it.
                     self.followers.tell_all_again();
                 }

@@ -1,6 +1,7 @@
 //! The cluster, as this node's broker sees it.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_broker::{ControlPlane, DealtDone, Decided, Done, Patience, ReadDone};
@@ -9,6 +10,7 @@ use quorate_model::command_size::command_bytes;
 use quorate_model::ids::Revision;
 use quorate_model::shard::{GroupWish, LogRead};
 use quorate_model::view::ClusterView;
+use quorate_transport::Backoff;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -21,15 +23,34 @@ const WAITING_PROPOSALS: usize = 256;
 /// core tier takes.
 const COMMANDS_AT_ONCE: usize = 16_384;
 const BYTES_AT_ONCE: usize = 4 * 1024 * 1024;
-/// Before a question about the message log that nobody could answer is asked again.
-const PAUSE: Duration = Duration::from_millis(50);
 
 pub struct ClusterPlane {
     member: Member,
     proposals: mpsc::Sender<(Vec<Command>, Done)>,
     runtime: Handle,
+    read_backoff: ShardBackoff,
+    group_backoff: ShardBackoff,
     /// How long all others are waited for.
     visibility_wait: Duration,
+}
+
+/// Retry backoff per shard. The broker repeats a request as soon as it learns of the failure, so
+/// the delay is applied before the failure is reported.
+#[derive(Clone, Default)]
+struct ShardBackoff(Arc<Mutex<BTreeMap<u8, Backoff>>>);
+
+impl ShardBackoff {
+    async fn pace(&self, shard: u8, succeeded: bool) {
+        let delay = {
+            let mut shards = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if succeeded {
+                shards.remove(&shard);
+                return;
+            }
+            shards.entry(shard).or_default().next_delay()
+        };
+        tokio::time::sleep(delay).await;
+    }
 }
 
 impl ClusterPlane {
@@ -44,6 +65,8 @@ impl ClusterPlane {
             member,
             proposals,
             runtime: Handle::current(),
+            read_backoff: ShardBackoff::default(),
+            group_backoff: ShardBackoff::default(),
             visibility_wait,
         };
         (Arc::new(plane), serving)
@@ -103,28 +126,25 @@ impl ControlPlane for ClusterPlane {
     }
 
     fn read_log(&self, read: LogRead, done: ReadDone) {
+        let (backoff, shard) = (self.read_backoff.clone(), read.shard);
         let member = self.member.clone();
         let _entered = self.runtime.enter();
         // It ends by itself: a core holds a question back for a while at most.
         drop(quorate_core::spawn(async move {
             let portion = member.read_log(read).await;
-            if portion.is_err() {
-                // Whoever asks does so again.
-                tokio::time::sleep(PAUSE).await;
-            }
+            backoff.pace(shard, portion.is_ok()).await;
             done(portion);
         }));
     }
 
     fn take_for_group(&self, wish: GroupWish, done: DealtDone) {
+        let (backoff, shard) = (self.group_backoff.clone(), wish.shard);
         let member = self.member.clone();
         let _entered = self.runtime.enter();
         // As a question about the log.
         drop(quorate_core::spawn(async move {
             let dealt = member.take_for_group(wish).await;
-            if dealt.is_err() {
-                tokio::time::sleep(PAUSE).await;
-            }
+            backoff.pace(shard, dealt.is_ok()).await;
             done(dealt);
         }));
     }

@@ -119,7 +119,10 @@ pub const LAYERS: &[Layer] = &[
     layer("core", &["model", "raft-store", "transport"]).tested_with(&["faults"]),
     layer("replicant", &["model", "transport"]),
     layer("broker", &["mqtt", "model", "transport"]).tested_with(&["faults"]),
-    layer("node/wiring", &["broker", "core", "replicant", "model"]),
+    layer(
+        "node/wiring",
+        &["broker", "core", "replicant", "model", "transport"],
+    ),
     layer(
         "testing/sim",
         &[
@@ -133,7 +136,8 @@ pub const LAYERS: &[Layer] = &[
             "model",
             "transport",
         ],
-    ),
+    )
+    .tested_with(&["faults"]),
     layer("node", PARTS).tested_with(&["faults"]),
     layer("benches", ALL),
     // The harness spawns a `quorate` binary and must not link the server.
