@@ -1,4 +1,5 @@
-//! The nodes among which a group's messages are partitioned by key.
+//! The nodes among which a shared subscription's messages are partitioned by affinity key, such as
+//! the publisher's client ID or the topic.
 //!
 //! Each node scans the shard with its own cursor and skips the other nodes' messages, so a slow
 //! node does not delay the rest. Any change of membership reassigns keys and resets all cursors.
@@ -10,8 +11,8 @@ use quorate_model::ids::{MessageNumber, NodeId};
 use quorate_model::shard::{Content, Found, Take};
 use tokio::time::Instant;
 
-/// An idle node loses its keys after this long without a poll. Spans several long polls.
-const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node that holds no messages loses its keys after this long without a poll.
+const CONSUMER_EXPIRY: Duration = Duration::from_secs(2);
 
 /// Empty if the group's strategy has no affinity.
 #[derive(Default)]
@@ -38,7 +39,7 @@ impl Consumers {
     pub(super) fn expire(&mut self, now: Instant, is_busy: impl Fn(NodeId) -> bool) {
         let before = self.last_poll.len();
         self.last_poll
-            .retain(|node, polled| now < *polled + POLL_TIMEOUT || is_busy(*node));
+            .retain(|node, polled| now < *polled + CONSUMER_EXPIRY || is_busy(*node));
         if self.last_poll.len() < before {
             self.cursors.clear();
         }
@@ -46,6 +47,10 @@ impl Consumers {
 
     pub(super) fn cursor(&self, node: NodeId) -> MessageNumber {
         self.cursors.get(&node).copied().unwrap_or_default()
+    }
+
+    pub(super) fn max_cursor(&self) -> MessageNumber {
+        self.cursors.values().max().copied().unwrap_or_default()
     }
 
     /// Whether the polling node may have the message. A node that is not a consumer takes any.
@@ -79,7 +84,7 @@ mod tests {
         let [active, silent] = [1, 2].map(NodeId::new);
         let (start, end) = (MessageNumber::default(), MessageNumber::new(9));
         let now = Instant::now();
-        let later = now + POLL_TIMEOUT;
+        let later = now + CONSUMER_EXPIRY;
         let mut consumers = Consumers::default();
         consumers.refresh(silent, now);
         consumers.refresh(active, later);

@@ -211,15 +211,17 @@ impl Deck {
     /// None if others have too many.
     fn look_from(&mut self, held: &[MessageNumber]) -> Option<(MessageNumber, bool)> {
         let end = self.end();
+        // A stalled consumer holds `next` back, but its messages must still become overdue.
+        let scanned = self.next.max(self.consumers.max_cursor());
         if end != self.first.number {
-            self.first = First::new(end, self.next, self.count);
+            self.first = First::new(end, scanned, self.count);
         } else if self.first.is_overdue(self.count) || self.is_stuck() && self.first.is_long_ago() {
             let (count, overdue) = (self.first.count, self.first.next);
             self.recalled = overdue;
             self.take_back(|number, _| number < overdue);
             self.first = First {
                 count,
-                ..First::new(end, self.next, self.count)
+                ..First::new(end, scanned, self.count)
             };
         }
         let mut back = self.back.iter();
@@ -552,6 +554,20 @@ mod tests {
         assert_eq!(ask(&mut deck, &keyed(2, &[], &[]), 40), second);
         deck.hear(&keyed(2, &[], &second), FAR);
         assert_eq!(deck.news(), Some(number(40)));
+    }
+
+    #[test]
+    fn messages_are_recalled_from_a_consumer_that_never_scans() {
+        let (mut deck, [first, second]) = partitioned();
+        // Node 2 got this message from the previous leader and has no room for more.
+        deck.hear(&keyed(2, &second[..1], &[]), FAR);
+        assert_eq!(ask(&mut deck, &keyed(1, &[], &[]), 40), first);
+        let mut recalled = Vec::new();
+        for _ in 0..2 {
+            deck.count += TOO_MANY;
+            recalled.extend(ask(&mut deck, &keyed(1, &[], &first), 40));
+        }
+        assert_eq!(recalled, second[..1]);
     }
 
     #[test]
