@@ -88,9 +88,10 @@ impl Sequencer {
 
     fn is_blocked(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
         if frame.is_publish() {
-            self.pending_changes > 0 || (barriers.is_fenced && frame.is_exactly_once())
+            (self.pending_changes > 0 && !self.is_flushing)
+                || (barriers.is_fenced && frame.is_exactly_once())
         } else {
-            frame.is_subscription_change() && barriers.has_unlogged_publishes
+            frame.is_subscription_change() && barriers.has_unlogged_publishes && !self.is_flushing
         }
     }
 
@@ -102,6 +103,15 @@ impl Sequencer {
                 && backlog.changes == 0
                 && front.is_some_and(|packet| packet.frame().is_exactly_once())
         })
+    }
+
+    pub(crate) fn has_queued_qos_2(&self) -> bool {
+        let mut packets = self.backlog.iter().flat_map(|backlog| &backlog.packets);
+        packets.any(|packet| packet.frame().is_exactly_once())
+    }
+
+    pub(crate) const fn is_stalled(&self) -> bool {
+        self.is_stalled
     }
 
     pub(crate) const fn has_backlog(&self) -> bool {
@@ -201,7 +211,7 @@ impl Sequencer {
         self.is_closed = true;
     }
 
-    /// While flushing, [`Self::pop`] does not wait for anything.
+    /// While flushing, packets do not wait for earlier ones to be answered.
     pub(crate) const fn set_flushing(&mut self, is_flushing: bool) {
         self.is_flushing = is_flushing;
     }

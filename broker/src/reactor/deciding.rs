@@ -164,11 +164,21 @@ impl Reactor {
     pub(super) fn tell(&mut self, publisher: &Publisher, input: Input<'static>) {
         let session = self.sessions.get(publisher.session);
         if session.is_some_and(|entry| entry.session.number() == publisher.number) {
-            let is_refused = matches!(input, Input::Verdict(_, Err(_)) | Input::NotKept(..));
-            if is_refused {
-                self.release_refused(publisher.session, publisher.ticket);
+            let entry = &mut self.sessions[publisher.session];
+            let is_persistent = entry.kept.is_some();
+            if is_persistent {
+                // Publishes that were refused on arrival never reached the log.
+                entry.session.take_sent_refusals();
             }
             let output = self.handle(publisher.session, input);
+            if is_persistent {
+                for id in self.sessions[publisher.session]
+                    .session
+                    .take_sent_refusals()
+                {
+                    self.release_refused(publisher.session, id);
+                }
+            }
             self.on_output(publisher.session, output);
             self.leave_when_decided(publisher.session);
             self.wake_backlog_if_acked(publisher.session);

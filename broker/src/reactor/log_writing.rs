@@ -345,20 +345,17 @@ impl Reactor {
         }
     }
 
-    /// A message is refused, and its client may use the id at once for another one. The log may
-    /// have it all the same.
-    pub(super) fn release_refused(&mut self, session: SessionKey, ticket: Ticket) {
+    /// Releases the log's deduplication entry once an error PUBREC has been sent, because the client
+    /// may now reuse the ID. Until then, the entry must stay to catch a retransmission.
+    pub(super) fn release_refused(&mut self, session: SessionKey, id: PacketId) {
         let (client_shard, entry) = (self.shard_of(session), &mut self.sessions[session]);
         let epoch = entry.epoch;
-        // Who is not told sends it again.
-        let is_told = entry.session.is_attached() && entry.session.terms().version.is_5();
-        let kept = entry.kept.as_mut().filter(|_| is_told);
-        if let Some((shard, kept)) = client_shard.zip(kept)
-            && kept.unreleased.remove(&ticket.packet_id())
+        if let Some((shard, kept)) = client_shard.zip(entry.kept.as_mut())
+            && kept.unreleased.remove(&id)
         {
             let unreleased = UnreleasedId {
                 session: kept.id,
-                packet: ticket.packet_id().get(),
+                packet: id.get(),
             };
             self.release_in_turn(shard, PublishId { unreleased, epoch }, None);
         }

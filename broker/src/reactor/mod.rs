@@ -341,7 +341,7 @@ impl Reactor {
                 connection.is_half_closed |= event.is_read_closed();
                 if connection.is_held && (event.is_error() || event.is_write_closed()) {
                     // Nobody reads it, and would see that.
-                    return self.lose(key);
+                    return self.on_socket_error(key);
                 }
                 if event.is_writable() {
                     self.mark_dirty(key);

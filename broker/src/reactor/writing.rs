@@ -68,7 +68,7 @@ impl Reactor {
                 self.wrote_all(key);
             }
             Ok(Written::Some) => {}
-            Err(_) => return self.lose(key),
+            Err(_) => return self.on_socket_error(key),
         }
         self.read_again(key);
     }

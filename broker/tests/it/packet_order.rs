@@ -305,3 +305,28 @@ fn puback_waits_for_earlier_puback() {
     expect_puback(&mut client, 1);
     expect_puback(&mut client, 2);
 }
+
+#[test]
+fn connection_reset_with_a_full_backlog_loses_nothing() {
+    const MESSAGES: u16 = 1_100;
+    let broker = broker();
+    let mut responder = responder(&broker);
+    let mut client = broker.connect(&requester(false));
+    broker.plane.hold_back();
+    send_subscribe(&mut client, "reply");
+    // Closing with the PINGRESP unread resets the connection.
+    client.send(&Packet::PingReq);
+    for _ in 0..MESSAGES {
+        client.send(&Packet::Publish(message("request", QoS::AtMostOnce, b"x")));
+    }
+    send_disconnect(&mut client);
+    responder.expect_silence();
+    responder.expect_silence();
+    drop(client);
+    for _ in 0..MESSAGES {
+        responder.expect_message("request", b"x");
+    }
+    broker.plane.decide_all();
+    let _client = broker.connect(&requester(false));
+    responder.expect_silence();
+}

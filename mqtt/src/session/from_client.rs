@@ -317,6 +317,9 @@ impl Session {
             && let Some(inbound) = &mut self.inbound
         {
             inbound.on_refusal_sent(ack.packet_id);
+            if self.is_kept {
+                inbound.sent_refusals.insert(ack.packet_id);
+            }
         }
         outbox.send(&Packet::PubRec(acknowledgement));
     }

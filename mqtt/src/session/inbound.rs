@@ -8,7 +8,7 @@
 //!                    handed out
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
@@ -25,6 +25,8 @@ pub(super) struct Inbound {
     /// How many of them count against the receive maximum.
     counting: usize,
     pub(super) early_acks: ReorderBuffer,
+    /// See [`super::Session::take_sent_refusals`].
+    pub(super) sent_refusals: BTreeSet<PacketId>,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -186,6 +186,17 @@ impl Session {
         inbound.is_some_and(|inbound| inbound.has_undecided())
     }
 
+    /// The IDs for which a persistent session has sent an error PUBREC since the last call. An
+    /// error PUBREC may be sent long after its verdict, because it waits for earlier acks.
+    pub fn take_sent_refusals(&mut self) -> Vec<PacketId> {
+        match &mut self.inbound {
+            Some(inbound) => std::mem::take(&mut inbound.sent_refusals)
+                .into_iter()
+                .collect(),
+            None => Vec::new(),
+        }
+    }
+
     /// Whether a PUBLISH on this connection still awaits its PUBACK or PUBREC.
     pub const fn owes_acks(&self) -> bool {
         !self.acks.is_empty()

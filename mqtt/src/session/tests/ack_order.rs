@@ -99,3 +99,23 @@ fn order_survives_sequence_wraparound() {
         assert_eq!(client.accept(2), "PUBACK #2; PUBACK #3");
     }
 }
+
+#[test]
+fn refusal_is_reported_only_once_it_is_sent() {
+    let mut client = v5().open();
+    client.session.as_mut().unwrap().keep(&[], &[]);
+    client.publish("a", 1, 1);
+    client.publish("a", 2, 2);
+    client.refuse(2, ReasonCode::QuotaExceeded);
+    assert!(
+        client
+            .session
+            .as_mut()
+            .unwrap()
+            .take_sent_refusals()
+            .is_empty()
+    );
+    client.accept(1);
+    let refused = client.session.as_mut().unwrap().take_sent_refusals();
+    assert!(refused.iter().map(|id| id.get()).eq([2]));
+}
