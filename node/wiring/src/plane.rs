@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use quorate_broker::{ControlPlane, DealtDone, Decided, Done, Patience, ReadDone};
 use quorate_model::command::Command;
 use quorate_model::command_size::command_bytes;
@@ -55,12 +56,10 @@ impl ShardBackoff {
 
 impl ClusterPlane {
     /// The plane, and the task that serves it until the plane is gone.
-    pub fn new(
-        member: Member,
-        visibility_wait: Duration,
-    ) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
+    pub fn new(member: Member, visibility_wait: Duration) -> (Arc<Self>, BoxFuture<'static, ()>) {
         let (proposals, receiver) = mpsc::channel(WAITING_PROPOSALS);
-        let serving = serve(member.clone(), receiver);
+        // Boxed, so that the task is compiled with this crate's optimization level.
+        let serving = Box::pin(serve(member.clone(), receiver));
         let plane = Self {
             member,
             proposals,
