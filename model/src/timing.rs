@@ -15,7 +15,7 @@ pub struct Timing {
     pub lease_expiry: Duration,
     /// Interval at which a core renews its own lease and those of its replicants.
     pub lease_renewal: Duration,
-    /// Time by which a silent node has been marked down, even if an election restarts the count.
+    /// Time by which a silent node has been marked down, even if a new leader restarts the timer.
     pub failover_timeout: Duration,
     /// How long the set of discovered cores must stay unchanged before they form a cluster.
     pub bootstrap_settle: Duration,
@@ -42,7 +42,7 @@ pub enum TimingError {
     LeaseOutlivesExpiry,
     #[error("lease must exceed twice lease_renewal, or one lost renewal fences the node")]
     RenewalTooRare,
-    #[error("failover_timeout must exceed twice lease_expiry: a new leader restarts all leases")]
+    #[error("failover_timeout must exceed twice lease_expiry: a new leader restarts the timers")]
     FailoverTooShort,
     #[error("lease_renewal, certificate_check and file_reload must not be zero")]
     ZeroInterval,
@@ -64,8 +64,8 @@ impl Timing {
         file_reload: Duration::from_secs(5),
     };
 
-    /// Shortens idle waits only. Shorter leases or timeouts would fail on a busy machine, and
-    /// earlier rebalancing would interrupt shards more often.
+    /// Shortens only the bootstrap wait and the file polling interval. Shorter leases or timeouts
+    /// would fail on a busy machine, and earlier rebalancing would interrupt shards more often.
     pub const FAST: Self = Self {
         bootstrap_settle: Duration::from_secs(1),
         file_reload: Duration::from_millis(250),

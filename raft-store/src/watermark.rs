@@ -2,7 +2,8 @@
 //!
 //! A log cannot tell a damaged tail from a write that a crash interrupted. The watermark
 //! can: it is written after the data is durable and before the write is acknowledged, so
-//! it is never ahead of intact data. See `docs/adr/0039`.
+//! it is never ahead of intact data. It is not synced, so after a power loss it may lag and miss
+//! damage to the latest writes. See `docs/adr/0039`.
 //!
 //! ```text
 //! "QWMARK01" | writes 8 | first segment 8 | checksum 8      little-endian, stored twice
@@ -119,9 +120,13 @@ impl Watermark {
         write_copies(&self.file, self.record).map_err(|error| failed("write", &self.path, &error))
     }
 
-    /// Like [`Self::advance`], and permits deleting the segments up to `segment`. Syncs,
+    /// Like [`Self::advance`], and permits deleting the segments up to and including `segment`. Syncs,
     /// because an older value would report them as lost.
-    pub(crate) fn release_segment(&mut self, segment: u64, writes: u64) -> Result<(), StoreError> {
+    pub(crate) fn release_segments_through(
+        &mut self,
+        segment: u64,
+        writes: u64,
+    ) -> Result<(), StoreError> {
         self.record.first_segment = self.record.first_segment.max(segment + 1);
         self.advance(writes)?;
         let synced = self.file.sync_data();

@@ -247,7 +247,8 @@ impl State {
                 }
             }
             self.flush()?;
-            self.watermark.release_segment(number, self.next_frame)?;
+            self.watermark
+                .release_segments_through(number, self.next_frame)?;
             drop(file);
             let Some(freed) = self.segments.pop_front() else {
                 break;

@@ -84,7 +84,7 @@ fn mass_disconnect_does_not_force_snapshots() {
         topic_bytes: 100,
         wildcard: false,
     };
-    // The step is coprime with 50, so a sample covers every session and every filter position.
+    // 11 is below 50 and coprime with it, so a sample covers every session and filter position.
     let sample = |first: usize| (first..fleet.topics()).step_by(11);
     let mut scenario = Scenario::start(fleet);
     scenario.require_stability();

@@ -168,9 +168,9 @@ impl Scenario {
 
     fn kill(&self, node: &mut Node) {
         self.log(&format!(
-            "kill -9 {} | CPU s: {}",
+            "kill -9 {} | CPU seconds: {}",
             node.name,
-            cpu_usage(node)
+            format_cpu_time(node)
         ));
         node.kill();
     }
@@ -298,10 +298,10 @@ impl Scenario {
             duplicates,
         } = self.counts();
         let nodes = self.tiers.cores.nodes.iter().chain(self.replicants());
-        let cpu: Vec<String> = nodes.map(cpu_usage).collect();
+        let cpu: Vec<String> = nodes.map(format_cpu_time).collect();
         self.log(&format!(
             "{phase}: connected={} acked={acked}/{planned} delivered={delivered} \
-             duplicates={duplicates} | CPU s: {}",
+             duplicates={duplicates} | CPU seconds: {}",
             self.connected(),
             cpu.join(" "),
         ));
@@ -332,7 +332,7 @@ fn membership_key(name: &str) -> String {
     format!("membership event count (lease expiry, new incarnation) of {name}")
 }
 
-fn cpu_usage(node: &Node) -> String {
+fn format_cpu_time(node: &Node) -> String {
     let (name, _) = node.name.split_once('@').unwrap();
     format!("{name}={:.1}", node.cpu_time().as_secs_f64())
 }

@@ -12,7 +12,7 @@ use crate::support::wait::until;
 use crate::tiers::fixture::{Tiers, client};
 
 const NODES: usize = 3;
-/// Two on each of two nodes: correlated node and member choices would leave two idle.
+/// Two on each of two nodes. If one hash picked both node and member, two would get nothing.
 const MEMBERS: usize = 4;
 const PUBLISHERS: usize = 48;
 
