@@ -4,7 +4,7 @@ use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::change::Change;
-use crate::ids::{Epoch, Incarnation, NodeId, Revision, Sequence, TokenId};
+use crate::ids::{Epoch, Incarnation, MessageNumber, NodeId, Revision, Sequence, TokenId};
 use crate::limits::MAX_CORES;
 use crate::notice::Notice;
 use crate::rules::{JoinRefusal, TokenRefusal};
@@ -55,6 +55,10 @@ pub enum Reply {
     /// Messages are kept for the subscription since that entry, or it is as it was then.
     Subscribed {
         since: Revision,
+    },
+    /// The messages are in the shard, at offsets below `end`.
+    Appended {
+        end: MessageNumber,
     },
 }
 

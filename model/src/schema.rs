@@ -218,6 +218,10 @@ impl Schema for Requests {
                     }
                 }
                 Reply::Awaited => hasher.number(5),
+                Reply::Appended { end } => {
+                    hasher.number(7);
+                    hasher.number(end.get());
+                }
             }
         }
     }

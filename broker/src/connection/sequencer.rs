@@ -5,6 +5,7 @@
 //! | PINGREQ, PUBACK, PUBREC, PUBCOMP | nothing |
 //! | PUBLISH | the backlog; earlier SUBACKs and UNSUBACKs; at QoS 2, the node's lease |
 //! | SUBSCRIBE, UNSUBSCRIBE | the backlog; in a persistent session, earlier PUBACKs and PUBRECs |
+//! | UNSUBSCRIBE | also the delivery of what the session published to itself |
 //! | any other | the backlog |
 //!
 //! No wait depends on further input from the client, so pausing reads cannot deadlock.
@@ -32,6 +33,8 @@ pub(crate) struct Barriers {
     pub(crate) is_fenced: bool,
     /// The session reads from the message log, which its own publishes may not have reached.
     pub(crate) has_unlogged_publishes: bool,
+    /// The session has published to its own subscription and not yet read the message back.
+    pub(crate) expects_echo: bool,
 }
 
 #[derive(Debug)]
@@ -91,7 +94,10 @@ impl Sequencer {
             (self.pending_changes > 0 && !self.is_flushing)
                 || (barriers.is_fenced && frame.is_exactly_once())
         } else {
-            frame.is_subscription_change() && barriers.has_unlogged_publishes && !self.is_flushing
+            let follows_publish = (frame.is_subscription_change()
+                && barriers.has_unlogged_publishes)
+                || (frame.is_unsubscribe() && barriers.expects_echo);
+            follows_publish && !self.is_flushing
         }
     }
 

@@ -1,16 +1,19 @@
 //! The cluster's message log, as this node's clients write to it and read it.
 
 mod catch_up;
+mod echoes;
 mod pull;
 mod tail;
 mod traffic;
 mod writer;
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub(crate) use catch_up::{CatchUpQueue, Cursor};
+pub(crate) use echoes::Echoes;
 pub(crate) use pull::{Members, Pull};
+use quorate_model::ids::MessageNumber;
 use quorate_model::session::Position;
 pub(crate) use quorate_model::shard::Content;
 use quorate_model::shard::LogLayout;
@@ -30,6 +33,14 @@ pub(crate) struct MessageLog {
 pub(crate) struct LogShard {
     pub(crate) writer: LogWriter,
     pub(crate) tail: Tail,
+    appended: AtomicU64,
+}
+
+impl LogShard {
+    /// The offset after the last message that this node has appended.
+    pub(crate) fn appended(&self) -> MessageNumber {
+        MessageNumber::new(self.appended.load(Ordering::Acquire))
+    }
 }
 
 impl MessageLog {

@@ -41,6 +41,12 @@ impl Shared {
         if !is_written {
             tracing::warn!(shard, ?decision, "messages may not have come into the log");
         }
+        for reply in decision.iter().flat_map(|decided| &decided.replies) {
+            if let Reply::Appended { end } = reply {
+                let appended = &self.log.shards()[usize::from(shard)].appended;
+                appended.store(end.get(), Ordering::Release);
+            }
+        }
         for (reactor, mailbox) in self.mailboxes.iter().enumerate() {
             let here = waiters.iter().filter(|(of, _)| of.index() == reactor);
             let waiters: Vec<LogWaiter> = here.map(|(_, waiter)| *waiter).collect();

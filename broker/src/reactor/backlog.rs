@@ -43,6 +43,7 @@ impl Reactor {
         Barriers {
             is_fenced: self.is_fenced,
             has_unlogged_publishes: entry.kept.is_some() && entry.session.owes_acks(),
+            expects_echo: self.log.echoes.contains(session),
         }
     }
 
@@ -92,11 +93,16 @@ impl Reactor {
     #[inline]
     pub(super) fn wake_backlog_if_acked(&mut self, session: SessionKey) {
         if let Some(entry) = self.sessions.get(session)
-            && entry.kept.is_some()
+            && let Some(kept) = &entry.kept
             && !entry.session.owes_acks()
-            && let Some(key) = entry.connection
         {
-            self.wake_backlog(key);
+            let appended = |shard: usize| self.shared.log.shards()[shard].appended();
+            self.log
+                .echoes
+                .update(session, &kept.reading, &self.log.reach, appended);
+            if let Some(key) = entry.connection {
+                self.wake_backlog(key);
+            }
         }
     }
 

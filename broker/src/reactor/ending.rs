@@ -207,6 +207,7 @@ impl Reactor {
             self.leave_router(session, filter);
         }
         self.log.cancel_catch_up(session);
+        self.log.echoes.remove(session);
         let mut entry = self.sessions.remove(session);
         let sessions = &self.shared.metrics.sessions;
         sessions.fetch_sub(1, Ordering::Relaxed);

@@ -20,7 +20,7 @@ use super::log_writing::LogQueue;
 use crate::connection::ConnectionKey;
 use crate::kept_session::Reading;
 use crate::mailbox::Mail;
-use crate::message_log::{CatchUpQueue, Content, Cursor, Round};
+use crate::message_log::{CatchUpQueue, Content, Cursor, Echoes, Round};
 use crate::routing::{LogOrigin, Routed, Target};
 use crate::session_table::SessionKey;
 
@@ -36,6 +36,7 @@ pub(super) struct LogDesk {
     joining: Vec<Vec<(SessionKey, SessionNumber)>>,
     /// Sessions that lag behind the tail, by shard.
     catch_up: Vec<CatchUpQueue<SessionKey>>,
+    pub(super) echoes: Echoes,
     pub(super) queues: Vec<LogQueue>,
     /// Those whose progress the cluster is to be told.
     pub(super) noting: Vec<(SessionKey, SessionNumber)>,
@@ -237,6 +238,9 @@ impl Reactor {
             if entry.is_some_and(|entry| entry.session.number() == number) {
                 self.read_shard_on(session, round.shard);
             }
+        }
+        for session in self.log.echoes.sessions_in(round.shard) {
+            self.wake_backlog_if_acked(session);
         }
         let tail = &self.shared.log.shards()[shard].tail;
         if let Some(question) = tail.finish() {

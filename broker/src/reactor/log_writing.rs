@@ -35,7 +35,7 @@ const FULL_BYTES: usize = 4 * 1024 * 1024;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogSender {
     /// All messages of one client are in one shard.
-    shard: u8,
+    pub(super) shard: u8,
     /// Of a message that its client may send again to another node.
     pub(super) id: Option<PublishId>,
     session: Option<SessionKey>,

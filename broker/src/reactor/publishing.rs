@@ -129,6 +129,11 @@ impl Reactor {
             return self.tell(publisher, Input::Verdict(publisher.ticket, refusal));
         }
         let sender = sender.filter(|_| !is_unloggable);
+        if let Some((sender, session)) = sender.zip(by)
+            && router.reads_from_log(self.seat(session), message.topic, &mut self.router_cache)
+        {
+            self.log.echoes.insert(session, sender.shard);
+        }
         router.route(
             message,
             Groups::AllBut(&self.forwarding.found().elsewhere),

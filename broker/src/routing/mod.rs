@@ -226,6 +226,13 @@ impl Router {
         filter.share_group().is_none() && subscriber.is_some_and(Subscriber::is_logged)
     }
 
+    /// Whether the session receives messages on this topic from the message log.
+    pub(crate) fn reads_from_log(&self, seat: Seat, topic: &str, cache: &mut RouterCache) -> bool {
+        let matching = cache.matches(&self.index, topic).iter();
+        let mut own = matching.filter_map(|key| self.patterns[key.0].subscribers().get(seat));
+        own.any(Subscriber::is_logged)
+    }
+
     /// The group of a shared filter, if it has members here.
     pub(crate) fn group_number(&self, filter: &TopicFilter) -> Option<GroupNumber> {
         self.group_of(filter).map(|group| group.number)

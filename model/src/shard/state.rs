@@ -172,7 +172,9 @@ impl ShardState {
             void.extend(is_void.then_some(self.progress.next));
             self.progress.next = self.progress.next.next();
         }
-        Reply::Done
+        Reply::Appended {
+            end: self.progress.next,
+        }
     }
 
     fn is_first(&mut self, id: PublishId) -> bool {

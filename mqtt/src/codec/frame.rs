@@ -25,6 +25,10 @@ impl Frame<'_> {
         matches!(self.first >> 4, 8 | 10)
     }
 
+    pub const fn is_unsubscribe(self) -> bool {
+        self.first >> 4 == 10
+    }
+
     pub const fn is_ping(self) -> bool {
         self.first >> 4 == 12
     }

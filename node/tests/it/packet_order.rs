@@ -81,3 +81,27 @@ fn pubacks_follow_publish_order() {
         }
     }
 }
+
+#[test]
+fn unsubscribe_does_not_overtake_own_publish_in_a_persistent_session() {
+    let home = tempfile::tempdir().unwrap();
+    let tiers = Tiers::start(home.path(), 1, 1);
+    let mut client = Client::open(tiers.address(0), Version::V5);
+    let mut connect = Connect::new(Version::V5, "echo");
+    connect.session_expiry_s = Some(60);
+    client.connect(&connect);
+    for round in 0..20 {
+        client.subscribe_to("t", QoS::AtLeastOnce);
+        client.send(&Packet::Publish(message("t", QoS::AtLeastOnce, b"x")));
+        client.ask_to_unsubscribe(&["t"]);
+        let mut deliveries = 0;
+        loop {
+            match client.receive().packet() {
+                Packet::Publish(_) => deliveries += 1,
+                Packet::UnsubAck(_) => break,
+                _ => {}
+            }
+        }
+        assert_eq!(deliveries, 1, "round {round}");
+    }
+}

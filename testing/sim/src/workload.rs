@@ -187,7 +187,7 @@ impl Client {
     async fn propose(&self, command: Command) -> Result<(Revision, Answer), Effect> {
         let committed = self.core.propose(command).await.map_err(effect_of)?;
         let answer = match committed.reply {
-            Reply::Done | Reply::Subscribed { .. } => Answer::Done,
+            Reply::Done | Reply::Subscribed { .. } | Reply::Appended { .. } => Answer::Done,
             Reply::Claimed { epoch }
             | Reply::Inherited { epoch, .. }
             | Reply::Entered(Entrance { epoch, .. }) => Answer::Claimed(epoch.revision().get()),

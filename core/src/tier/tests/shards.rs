@@ -71,7 +71,7 @@ fn noise(seed: u64) -> String {
 async fn write(shard: &TestShard, topics: &[&str]) {
     let topics: Vec<_> = topics.iter().map(ToString::to_string).collect();
     let replies = shard.replica.propose(vec![keep(&topics)]).await.unwrap();
-    assert_eq!(replies.replies, [Reply::Done]);
+    assert!(matches!(replies.replies[..], [Reply::Appended { .. }]));
 }
 
 /// What this core has from that message on.

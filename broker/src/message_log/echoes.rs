@@ -1,0 +1,69 @@
+//! Tracks echoes: messages that a persistent session publishes to its own subscriptions.
+//!
+//! An echo comes back through the message log, usually after its PUBACK. A later UNSUBSCRIBE from
+//! the same client waits for it, or it would take effect before the PUBLISH.
+
+use std::collections::BTreeMap;
+
+use quorate_model::ids::MessageNumber;
+
+use crate::kept_session::Reading;
+use crate::session_table::SessionKey;
+
+/// The sessions of one reactor that expect an echo.
+#[derive(Debug, Default)]
+pub(crate) struct Echoes(BTreeMap<SessionKey, Echo>);
+
+#[derive(Debug)]
+struct Echo {
+    /// All messages of a publisher go to one shard.
+    shard: u8,
+    /// An offset after the echo. `None` until the publish has been acknowledged.
+    end: Option<MessageNumber>,
+}
+
+impl Echoes {
+    pub(crate) fn insert(&mut self, session: SessionKey, shard: u8) {
+        self.0.insert(session, Echo { shard, end: None });
+    }
+
+    pub(crate) fn remove(&mut self, session: SessionKey) {
+        self.0.remove(&session);
+    }
+
+    pub(crate) fn contains(&self, session: SessionKey) -> bool {
+        self.0.contains_key(&session)
+    }
+
+    pub(crate) fn sessions_in(&self, shard: u8) -> Vec<SessionKey> {
+        let echoes = self.0.iter().filter(|(_, echo)| echo.shard == shard);
+        echoes.map(|(session, _)| *session).collect()
+    }
+
+    /// Ends the wait of a session whose publishes are all acknowledged, if it has read them back.
+    /// `cursors` and the reactor's `tail` offsets are indexed by shard.
+    pub(crate) fn update(
+        &mut self,
+        session: SessionKey,
+        cursors: &[Reading],
+        tail: &[MessageNumber],
+        appended: impl FnOnce(usize) -> MessageNumber,
+    ) {
+        let Some(echo) = self.0.get_mut(&session) else {
+            return;
+        };
+        let shard = usize::from(echo.shard);
+        let end = *echo.end.get_or_insert_with(|| appended(shard));
+        // A full outbound queue drains only on acks from the client, so waiting could deadlock.
+        let is_paused = matches!(
+            cursors[shard],
+            Reading::Apart {
+                is_asked: false,
+                ..
+            }
+        );
+        if is_paused || cursors[shard].next(tail[shard]) >= end {
+            self.remove(session);
+        }
+    }
+}
