@@ -33,6 +33,8 @@ const WATCH: Duration = Duration::from_millis(50);
 const ECHO: Duration = Duration::from_millis(500);
 /// The same for retained messages: a node may wait in vain for one that came late.
 const LATE_ECHO: Duration = Duration::from_millis(2_500);
+/// How often a shard leader trims the message log.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What came of one run.
 #[derive(Debug, Clone, Default)]
@@ -156,6 +158,11 @@ impl Cluster {
         self.take_census();
         self.wait_with(Stage::Rest, |cluster| cluster.unsettled().is_empty())?;
         self.listen_for(LATE_ECHO)?;
+        // The last cursor commit may have just missed a retention pass.
+        let next_pass = self.sim.elapsed() + RETENTION_INTERVAL;
+        while self.sim.elapsed() < next_pass && !convergence::needless(&self.machines).is_empty() {
+            self.listen_for(WATCH)?;
+        }
         Some(settled.saturating_sub(over))
     }
 

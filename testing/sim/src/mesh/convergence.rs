@@ -112,7 +112,7 @@ fn first_core(machines: &[Arc<Machine>]) -> Option<(Core, CoreNode)> {
 }
 
 /// Messages that the log keeps, and that no session has before it.
-fn needless(machines: &[Arc<Machine>]) -> Vec<String> {
+pub(super) fn needless(machines: &[Arc<Machine>]) -> Vec<String> {
     let Some((core, node)) = first_core(machines) else {
         return Vec::new();
     };

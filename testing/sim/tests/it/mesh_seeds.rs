@@ -33,7 +33,8 @@ fn some_mesh_seeds_keep_every_promise_and_tell_one_story() {
 /// The fourth: a node that had no member of a group any more was given a message for it, since it had
 /// asked before.
 /// The fifth: a core whose life had ended went on looking for news, without a pause.
-const FAILED_ONCE: [u64; 5] = [2_827_029_838, 50_433, 70_200, 60_495, 720_154];
+/// The sixth: the run ended between the last cursor commit and the next retention pass.
+const FAILED_ONCE: [u64; 6] = [2_827_029_838, 50_433, 70_200, 60_495, 720_154, 572_115_202];
 
 #[test]
 fn seeds_that_failed_once_pass() {
