@@ -23,6 +23,7 @@ struct Echo {
 }
 
 impl Echoes {
+    /// Replaces an earlier echo of the session: the latest one is delivered last.
     pub(crate) fn insert(&mut self, session: SessionKey, shard: u8) {
         self.0.insert(session, Echo { shard, end: None });
     }
@@ -40,9 +41,12 @@ impl Echoes {
         echoes.map(|(session, _)| *session).collect()
     }
 
-    /// Ends the wait of a session whose publishes are all acknowledged, if it has read them back.
-    /// `cursors` and the reactor's `tail` offsets are indexed by shard.
-    pub(crate) fn update(
+    /// Ends the wait once the session has read past its echo or its outbound queue is full. Call
+    /// only after all of the session's publishes are acknowledged.
+    ///
+    /// For each shard, `cursors` has the session's position, `tail` the offset up to which the
+    /// reactor has dispatched, and `appended` the offset after this node's last append.
+    pub(crate) fn remove_if_caught_up(
         &mut self,
         session: SessionKey,
         cursors: &[Reading],
@@ -54,7 +58,8 @@ impl Echoes {
         };
         let shard = usize::from(echo.shard);
         let end = *echo.end.get_or_insert_with(|| appended(shard));
-        // A full outbound queue drains only on acks from the client, so waiting could deadlock.
+        // A lagging cursor with no read in flight is paused by a full outbound queue. That queue
+        // drains only on acks from the client, so waiting could deadlock.
         let is_paused = matches!(
             cursors[shard],
             Reading::Apart {

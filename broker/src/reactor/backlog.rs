@@ -99,7 +99,7 @@ impl Reactor {
             let appended = |shard: usize| self.shared.log.shards()[shard].appended();
             self.log
                 .echoes
-                .update(session, &kept.reading, &self.log.reach, appended);
+                .remove_if_caught_up(session, &kept.reading, &self.log.reach, appended);
             if let Some(key) = entry.connection {
                 self.wake_backlog(key);
             }

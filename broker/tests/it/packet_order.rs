@@ -15,7 +15,13 @@ use quorate_mqtt::version::Version;
 
 use crate::support::{Authority, Client, QuicClient, TestBroker, Way, id, listener, message};
 
-/// A single reactor, so that a ping round trip shows that nothing else is in transit.
+/// Distinct from the packet IDs of the publishes.
+const SUBSCRIBE_PACKET_ID: u16 = 9;
+/// A backlog holds 256 KiB and charges each packet its size plus 256 bytes, so this many packets
+/// of any size overflow it.
+const BACKLOG_PACKETS: u16 = 1_024;
+
+/// Uses one reactor, so `expect_silence` (a ping round trip) proves that nothing is in transit.
 fn broker_on(carrier: Carrier) -> TestBroker {
     let broker = TestBroker::configured(|config| {
         config.threads = 1;
@@ -52,7 +58,7 @@ fn responder(broker: &TestBroker) -> Client {
 
 fn send_subscribe(client: &mut Client, filter: &str) {
     client.ask_for(
-        9,
+        SUBSCRIBE_PACKET_ID,
         &[(filter, SubscriptionOptions::of_qos(QoS::AtLeastOnce))],
     );
 }
@@ -78,6 +84,7 @@ fn expect_puback(client: &mut Client, number: u16) {
 }
 
 /// Sends a request while commits are paused and checks that it waits, but PINGREQ does not.
+/// Returns the responder.
 fn block_request(broker: &TestBroker, client: &mut Client, qos: QoS) -> Client {
     let mut responder = responder(broker);
     broker.plane.hold_back();
@@ -113,7 +120,11 @@ fn publish_waits_for_earlier_unsubscribe() {
     broker.plane.decide_all();
     client.take_unsuback();
     expect_puback(&mut client, 1);
-    assert_eq!(broker.plane.kept().1, 0, "the message was logged");
+    assert_eq!(
+        broker.plane.kept().1,
+        0,
+        "a message published after UNSUBSCRIBE must not be logged"
+    );
 }
 
 #[test]
@@ -177,7 +188,7 @@ fn subscribe_burst_is_pipelined() {
 fn check_disconnect(broker: &TestBroker, mut client: Client) {
     let mut responder = block_request(broker, &mut client, QoS::AtMostOnce);
     send_disconnect(&mut client);
-    // The second proposal discards the will.
+    // Waits for two proposals: the SUBSCRIBE and the removal of the will.
     broker.plane.wait_for_undecided(2);
     drop(client);
     responder.expect_silence();
@@ -261,7 +272,7 @@ fn reconnect_flushes_packets_of_the_closed_connection() {
 
 #[test]
 fn full_backlog_loses_nothing_and_suspends_keep_alive() {
-    const MESSAGES: u16 = 1_500;
+    const MESSAGES: u16 = BACKLOG_PACKETS + 500;
     let broker = broker();
     let mut responder = responder(&broker);
     let mut client = broker.connect(&Connect {
@@ -308,7 +319,7 @@ fn puback_waits_for_earlier_puback() {
 
 #[test]
 fn connection_reset_with_a_full_backlog_loses_nothing() {
-    const MESSAGES: u16 = 1_100;
+    const MESSAGES: u16 = BACKLOG_PACKETS + 100;
     let broker = broker();
     let mut responder = responder(&broker);
     let mut client = broker.connect(&requester(false));
@@ -320,6 +331,8 @@ fn connection_reset_with_a_full_backlog_loses_nothing() {
         client.send(&Packet::Publish(message("request", QoS::AtMostOnce, b"x")));
     }
     send_disconnect(&mut client);
+    // The second ping is read in a later reactor turn than the packets above, so the backlog has
+    // filled before the reset.
     responder.expect_silence();
     responder.expect_silence();
     drop(client);

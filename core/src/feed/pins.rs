@@ -1,4 +1,4 @@
-//! The feed positions that active replicants still need.
+//! Pins keep feed entries from being trimmed while an active replicant still needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,30 +10,40 @@ use super::transfers::ABANDONED;
 /// One pin per replicant. A pin expires unless the replicant keeps sending requests.
 #[derive(Debug, Default)]
 pub(super) struct Pins {
-    by_node: BTreeMap<NodeId, (Revision, Instant)>,
+    by_node: BTreeMap<NodeId, Pin>,
     by_revision: BTreeSet<(Revision, NodeId)>,
+}
+
+#[derive(Debug)]
+struct Pin {
+    revision: Revision,
+    expires_at: Instant,
 }
 
 impl Pins {
     /// Records that `node` needs all entries after `revision`.
     pub(super) fn set(&mut self, node: NodeId, revision: Revision, now: Instant) {
-        if let Some((previous, _)) = self.by_node.insert(node, (revision, now + ABANDONED)) {
-            self.by_revision.remove(&(previous, node));
+        let pin = Pin {
+            revision,
+            expires_at: now + ABANDONED,
+        };
+        if let Some(previous) = self.by_node.insert(node, pin) {
+            self.by_revision.remove(&(previous.revision, node));
         }
         self.by_revision.insert((revision, node));
     }
 
     pub(super) fn renew(&mut self, node: NodeId, now: Instant) {
-        if let Some((_, expires)) = self.by_node.get_mut(&node) {
-            *expires = now + ABANDONED;
+        if let Some(pin) = self.by_node.get_mut(&node) {
+            pin.expires_at = now + ABANDONED;
         }
     }
 
-    /// The lowest pin. Discards expired pins and those before `base`, which cannot be served.
-    pub(super) fn lowest(&mut self, base: Revision, now: Instant) -> Option<Revision> {
+    /// Returns the lowest unexpired pin at or after `oldest_available`, and discards those below it.
+    pub(super) fn lowest(&mut self, oldest_available: Revision, now: Instant) -> Option<Revision> {
         while let Some(&(revision, node)) = self.by_revision.first() {
             let pin = self.by_node.get(&node);
-            if revision >= base && pin.is_some_and(|(_, expires)| now < *expires) {
+            if revision >= oldest_available && pin.is_some_and(|pin| now < pin.expires_at) {
                 return Some(revision);
             }
             self.by_revision.pop_first();

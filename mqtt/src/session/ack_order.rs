@@ -1,7 +1,7 @@
 //! Ordering of PUBACKs and PUBRECs.
 //!
 //! Each QoS 1 or 2 PUBLISH reserves a slot in the [`AckWindow`]. The ack for the oldest slot is
-//! sent at once, so in-order verdicts need no allocation. Other acks wait in a [`ReorderBuffer`].
+//! sent at once, so in-order acks need no allocation. Other acks wait in a [`ReorderBuffer`].
 
 use std::collections::VecDeque;
 
@@ -55,6 +55,7 @@ impl AckWindow {
 
     /// Frees the oldest slot.
     pub(super) const fn advance(&mut self) {
+        assert!(!self.is_empty(), "ack window underflow");
         self.oldest = self.oldest.wrapping_add(1);
         self.len -= 1;
     }
@@ -73,7 +74,8 @@ impl ReorderBuffer {
         self.0[offset - 1] = Some(ack);
     }
 
-    /// Follows [`AckWindow::advance`]. Returns the ack for the new oldest slot, if it is ready.
+    /// Call once after every [`AckWindow::advance`]. Returns the ack for the new oldest slot, if it
+    /// is ready.
     pub(super) fn advance(&mut self) -> Option<Ack> {
         self.0.pop_front().flatten()
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_admin::api::HistoryEvent;
 
 use crate::support::cluster::Cluster;
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use crate::support::node::Node;
 use crate::support::wait::until;
 use crate::support::writer::{Takeover, Writer, watch_takeover};
@@ -65,7 +65,7 @@ fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
     let lives_before = last_lives(&check_history(cluster));
     let mut takeovers: Vec<Takeover> = Vec::new();
     let mut starts: BTreeMap<String, u64> = BTreeMap::new();
-    for _ in 0..scaled(3, 20) {
+    for _ in 0..quick_or_full(3, 20) {
         let leader = cluster.leader();
         let since = Instant::now();
         cluster.nodes[leader].kill();

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::support::ask;
 use crate::support::cluster::Cluster;
-use crate::support::load::{heavy, heavy_if_full};
+use crate::support::load::{exclusive_cpu, exclusive_cpu_if_full};
 use crate::support::node::Node;
 use crate::support::stranger::{
     ADMISSION, PEER, Stranger, begin_handshakes, complete_handshakes, send_random_datagrams,
@@ -136,7 +136,7 @@ impl Siege {
 
 #[test]
 fn random_datagrams() {
-    let _heavy = heavy();
+    let _cpu = exclusive_cpu();
     let siege = Siege::begin();
     let attack = siege
         .runtime
@@ -146,7 +146,7 @@ fn random_datagrams() {
 
 #[test]
 fn handshakes_that_are_never_completed() {
-    let _heavy = heavy();
+    let _cpu = exclusive_cpu();
     let siege = Siege::begin();
     let attack = siege
         .runtime
@@ -156,7 +156,7 @@ fn handshakes_that_are_never_completed() {
 
 #[test]
 fn strangers_that_stay() {
-    let _heavy = heavy_if_full();
+    let _cpu = exclusive_cpu_if_full();
     let siege = Siege::begin();
     let attack = siege
         .runtime
@@ -166,7 +166,7 @@ fn strangers_that_stay() {
 
 #[test]
 fn a_frame_of_four_gigabytes() {
-    let _heavy = heavy_if_full();
+    let _cpu = exclusive_cpu_if_full();
     let siege = Siege::begin();
     let frame = b"QRST\x01\x01\0\0\xff\xff\xff\xff\x01\0\0\0\0\0\0\0\0\0\0\0";
     let attack = siege.runtime.block_on(async {
@@ -178,7 +178,7 @@ fn a_frame_of_four_gigabytes() {
 
 #[test]
 fn a_certificate_of_another_authority() {
-    let _heavy = heavy_if_full();
+    let _cpu = exclusive_cpu_if_full();
     let siege = Siege::begin();
     let status = siege.cluster.nodes[0].status().unwrap();
     let cluster = u128::from_str_radix(&status.cluster_id.unwrap(), 16).unwrap();
@@ -192,7 +192,7 @@ fn a_certificate_of_another_authority() {
 
 #[test]
 fn another_protocol() {
-    let _heavy = heavy_if_full();
+    let _cpu = exclusive_cpu_if_full();
     let siege = Siege::begin();
     let garbage = b"GET / HTTP/1.1\r\n\r\n";
     let mut attack = siege.runtime.block_on(async {

@@ -17,8 +17,8 @@ const FIRST_PORT: u16 = 20_000;
 const BLOCK_SIZE: u16 = 64;
 const DEFAULT_EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
 
-/// Returns a port that is free for TCP and UDP on all addresses. No other call, in any process,
-/// returns the same port until this process exits.
+/// Returns a port that no TCP or UDP socket used when its block was reserved. No other call, in
+/// any process, returns the same port until this process exits.
 ///
 /// # Panics
 ///

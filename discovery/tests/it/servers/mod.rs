@@ -1,4 +1,4 @@
-//! Servers to discover cores from. The node tests include these files too.
+//! DNS, etcd and Kubernetes test servers for core discovery. The node tests include them too.
 
 pub(crate) mod api_server;
 pub(crate) mod authority;

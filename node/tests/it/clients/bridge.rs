@@ -14,7 +14,7 @@ use crate::support::ports::free_port;
 use crate::support::wait::until;
 use crate::tiers::fixture::{Tiers, client};
 
-const STATE: &str = "$SYS/broker/connection/edge/state";
+const BRIDGE_STATE_TOPIC: &str = "$SYS/broker/connection/edge/state";
 
 /// A mosquitto broker that bridges `data/#` in both directions. Killed on drop.
 struct Mosquitto {
@@ -92,9 +92,9 @@ fn check_two_way_bridge(options: &str) {
     let tiers = Tiers::start(home.path(), 1, 2);
     let mut monitor = client(tiers.address(1), "monitor");
     monitor.publish(&retained("data/ready", b"ready"));
-    monitor.subscribe_to(STATE, QoS::AtLeastOnce);
+    monitor.subscribe_to(BRIDGE_STATE_TOPIC, QoS::AtLeastOnce);
     let mosquitto = Mosquitto::start(home.path(), tiers.address(0), options);
-    monitor.take_message(STATE, b"1");
+    monitor.take_message(BRIDGE_STATE_TOPIC, b"1");
     // The retained message crosses once the bridge has subscribed.
     let mut probe = client(mosquitto.address, "probe");
     probe.subscribe_to("data/ready", QoS::AtMostOnce);
@@ -103,7 +103,8 @@ fn check_two_way_bridge(options: &str) {
     let mut sides = [mosquitto.address, tiers.address(1)].map(Side::connect);
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         for retain in [false, true] {
-            // Each message is the sentinel for the one before: it takes the path of an echo.
+            // Directions alternate, so a looped copy would arrive before the next message and fail
+            // `take_message`.
             for (step, from) in [0, 1, 0, 1].into_iter().enumerate() {
                 let topic = format!("data/test/{qos:?}/{retain}/{step}");
                 sides[from].publisher.publish(&Publish {
@@ -122,7 +123,7 @@ fn check_two_way_bridge(options: &str) {
         side.subscriber.expect_silence();
     }
     drop(mosquitto);
-    monitor.take_message(STATE, b"0");
+    monitor.take_message(BRIDGE_STATE_TOPIC, b"0");
 }
 
 #[test]
@@ -138,7 +139,7 @@ fn clean_session_mqtt_3_1_mosquitto_bridge_does_not_loop() {
 }
 
 #[test]
-fn bridge_session_keeps_its_options_on_another_node() {
+fn bridge_keeps_no_local_and_retain_as_published_on_another_node() {
     let home = tempfile::tempdir().unwrap();
     let tiers = Tiers::start(home.path(), 1, 2);
     let connect = |node| {

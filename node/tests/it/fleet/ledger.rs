@@ -37,7 +37,8 @@ impl Ledger {
         self.counts
     }
 
-    /// Registers the next message on `topic` and returns its ID.
+    /// Registers the next message on `topic` and returns its ID. Each topic needs a single
+    /// publisher that sends in this order.
     pub(super) fn plan(&mut self, topic: usize) -> usize {
         let id = self.messages.len();
         self.messages.push(Message {
@@ -77,12 +78,17 @@ impl Ledger {
         self.counts.delivered += 1;
     }
 
-    /// Delivery times of the messages that were acknowledged but undelivered at `time`.
+    /// Delivery times of the messages that were acknowledged but undelivered at `time`. Panics
+    /// if one is still undelivered.
     pub(super) fn backlog_deliveries(&self, time: Instant) -> Vec<Instant> {
         self.messages
             .iter()
             .filter(|message| message.acked.is_some_and(|acked| acked <= time))
-            .filter_map(|message| message.delivered)
+            .map(|message| {
+                message
+                    .delivered
+                    .expect("an acknowledged message is missing")
+            })
             .filter(|delivered| *delivered > time)
             .collect()
     }

@@ -26,7 +26,7 @@ const PUBLISH_WINDOW: usize = 1_000;
 const PAYLOAD_BYTES: usize = 64;
 /// Keeps a SUBSCRIBE with 16 KiB filters below the default Maximum Packet Size.
 const FILTERS_PER_PACKET: usize = 50;
-/// Devices subscribe gradually, so that setup is not a fleet event of its own.
+/// Keeps the setup of a scenario from overloading the cluster.
 const CONCURRENT_SUBSCRIBES: usize = 100;
 
 /// The shape of a fleet. Topics are numbered, and each matches one filter of one session.
@@ -106,7 +106,8 @@ impl Workload {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends further connections to `target`. The caller ends the existing ones.
+    /// Sends further connections to `target`. The caller ends the existing ones. If `target` is
+    /// unchanged, they must have ended already, or `connected` would undercount.
     pub(super) fn redirect(&self, target: SocketAddr) {
         let mut state = self.state();
         state.target = target;
@@ -118,6 +119,7 @@ impl Workload {
     }
 
     /// Keeps a device connected: it reconnects at once, and pauses only after a failed attempt.
+    /// `resume` means that the session already exists, so the device does not subscribe.
     pub(super) async fn run_device(
         self: Arc<Self>,
         device: usize,
@@ -202,8 +204,8 @@ impl Workload {
         }
     }
 
-    /// Publishes each message when it is due. The publishers' replicant is never killed, so a
-    /// refused message or a lost connection fails the test.
+    /// Publishes each message of `plan`, which must be sorted by `due`. The publishers' replicant
+    /// is never killed, so a refused message or a lost connection fails the test.
     pub(super) async fn run_publisher(
         self: Arc<Self>,
         address: SocketAddr,

@@ -1,6 +1,6 @@
 //! Packets of which much is announced and little comes.
 
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
@@ -17,7 +17,7 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 const LARGE: [u8; 3] = [0xfb, 0xff, 0x3f];
 
 fn connections() -> usize {
-    scaled(500, 5_000)
+    quick_or_full(500, 5_000)
 }
 
 fn begun(first: u8, length: &[u8], begin: &[u8]) -> Vec<u8> {

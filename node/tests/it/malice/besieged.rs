@@ -9,7 +9,7 @@ use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
 
 use super::client::{Client, connect, message};
-use crate::support::load::{HeavyGuard, heavy, heavy_if_full, scaled};
+use crate::support::load::{CpuGuard, exclusive_cpu, exclusive_cpu_if_full, quick_or_full};
 use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::until;
@@ -27,7 +27,7 @@ pub(crate) struct Besieged {
     _home: TempDir,
     before_kb: u64,
     files: usize,
-    _heavy: Option<HeavyGuard>,
+    _cpu: Option<CpuGuard>,
 }
 
 impl Besieged {
@@ -39,16 +39,16 @@ impl Besieged {
     }
 
     pub(crate) fn start_in(home: TempDir, sets: Vec<String>) -> Self {
-        Self::launch(home, sets, heavy_if_full())
+        Self::launch(home, sets, exclusive_cpu_if_full())
     }
 
     /// For an attack that saturates a CPU even without `TEST_FULL`.
-    pub(crate) fn start_heavy(sets: &[&str]) -> Self {
+    pub(crate) fn start_cpu(sets: &[&str]) -> Self {
         let sets = sets.iter().map(ToString::to_string).collect();
-        Self::launch(tempfile::tempdir().unwrap(), sets, Some(heavy()))
+        Self::launch(tempfile::tempdir().unwrap(), sets, Some(exclusive_cpu()))
     }
 
-    fn launch(home: TempDir, sets: Vec<String>, guard: Option<HeavyGuard>) -> Self {
+    fn launch(home: TempDir, sets: Vec<String>, guard: Option<CpuGuard>) -> Self {
         let mut node = Node::new(home.path(), "node");
         let mqtt = local(free_port());
         node.sets = vec![
@@ -68,7 +68,7 @@ impl Besieged {
             _home: home,
             before_kb: 0,
             files: 0,
-            _heavy: guard,
+            _cpu: guard,
         };
         besieged.assert_serves();
         besieged.settle();
@@ -171,7 +171,7 @@ pub(crate) fn local(port: u16) -> SocketAddr {
 pub(crate) fn allowed(wanted: usize) -> usize {
     let limit = getrlimit(Resource::Nofile).current;
     let limit = limit.map_or(usize::MAX, |limit| limit as usize);
-    let allowed = wanted.min(limit / 2 / scaled(8, 1));
+    let allowed = wanted.min(limit / 2 / quick_or_full(8, 1));
     if allowed < wanted {
         println!("{allowed} instead of {wanted} connections: of files, {limit} may be open");
     }

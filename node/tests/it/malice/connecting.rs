@@ -1,7 +1,7 @@
 //! CONNECT with properties without an end, and with client ids that mean something
 //! elsewhere.
 
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
@@ -53,7 +53,7 @@ fn with_properties(bytes: usize) -> Vec<u8> {
 #[test]
 fn properties_up_to_the_limit_and_beyond_it() {
     let mut besieged = Besieged::start(&[]);
-    for _ in 0..scaled(3, 100) {
+    for _ in 0..quick_or_full(3, 100) {
         let within = with_properties(CONNECT_LIMIT - 100);
         assert!(within.len() > CONNECT_LIMIT - 200 && within.len() <= CONNECT_LIMIT);
         let mut client = Client::open(besieged.mqtt, Version::V5);
@@ -80,7 +80,7 @@ fn properties_whose_length_never_ends() {
         &[0xff, 0xff, 0xff, 0x7f],
     ];
     for length in endless {
-        for _ in 0..scaled(25, 250) {
+        for _ in 0..quick_or_full(25, 250) {
             let mut client = Client::open(besieged.mqtt, Version::V5);
             client.try_send(&connect(length, &[])).unwrap();
             // Malformed, and no CONNECT of a version that has a word for that.
@@ -95,7 +95,7 @@ fn properties_whose_length_never_ends() {
 /// twice of what is in it at most.
 #[test]
 fn properties_that_never_come_to_their_end() {
-    let mut besieged = Besieged::start_heavy(&[]);
+    let mut besieged = Besieged::start_cpu(&[]);
     let most = with_properties(CONNECT_LIMIT - 100);
     let sent = &most[..200 * 1024];
     let streams = besieged.connections(1_000).into_iter();

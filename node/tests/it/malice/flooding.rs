@@ -12,7 +12,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::besieged::{BASE_MB, Besieged};
 use super::client::{Client, encoded, id, message};
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use crate::support::wait::PATIENCE;
 
 const MB: usize = 1024 * 1024;
@@ -63,7 +63,7 @@ fn publish_deaf(address: SocketAddr, qos: QoS) -> usize {
 
 #[track_caller]
 fn check_deaf_publisher(qos: QoS) {
-    let mut besieged = Besieged::start_heavy(&[]);
+    let mut besieged = Besieged::start_cpu(&[]);
     let sent = publish_deaf(besieged.mqtt, qos);
     println!("{qos:?}: {sent} bytes were taken");
     assert!(sent < FLOOD_MB * MB, "it goes on reading");
@@ -88,7 +88,7 @@ fn check_deaf_subscribers(qos: QoS) {
     const SUBSCRIBERS: usize = 10;
     const PAYLOAD: [u8; 1000] = [b'x'; 1000];
     const WINDOW: usize = 500;
-    let mut besieged = Besieged::start_heavy(&[]);
+    let mut besieged = Besieged::start_cpu(&[]);
     let deaf: Vec<Client> = (0..SUBSCRIBERS)
         .map(|number| {
             let version = [Version::V3_1_1, Version::V5][number % 2];
@@ -105,7 +105,7 @@ fn check_deaf_subscribers(qos: QoS) {
         })
         .collect();
     let mut publisher = Client::let_in(besieged.mqtt, Version::V3_1_1, "publisher");
-    for _ in 0..scaled(10_000, 30_000) / WINDOW {
+    for _ in 0..quick_or_full(10_000, 30_000) / WINDOW {
         let mut bytes = Vec::new();
         for number in 1..=WINDOW {
             let mut publish = message("flood", qos, &PAYLOAD);
@@ -145,7 +145,7 @@ fn subscribers_of_qos_1_that_never_read() {
 /// much more than what is sent.
 #[test]
 fn short_messages_of_a_long_topic() {
-    let mut besieged = Besieged::start_heavy(&["mqtt.max_topic_levels=65535", "broker.threads=4"]);
+    let mut besieged = Besieged::start_cpu(&["mqtt.max_topic_levels=65535", "broker.threads=4"]);
     let long = "t".repeat(65_535);
     let mut subscribers: Vec<_> = (0..8)
         .map(|number| {
@@ -162,7 +162,7 @@ fn short_messages_of_a_long_topic() {
             ..message(&long, QoS::AtMostOnce, b"")
         };
         client.send(&Packet::Publish(set));
-        let bytes = [first, 6, 0, 0, 3, 0x23, 0, 1].repeat(scaled(4_000, 20_000));
+        let bytes = [first, 6, 0, 0, 3, 0x23, 0, 1].repeat(quick_or_full(4_000, 20_000));
         client.try_send(&bytes).unwrap();
         client.send(&Packet::PingReq);
         assert_eq!(client.expect().first, 0xd0);

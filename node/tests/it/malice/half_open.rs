@@ -1,6 +1,6 @@
 //! Sockets that are opened, and not much more.
 
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 
@@ -12,7 +12,7 @@ use super::besieged::{BASE_MB, Besieged, allowed};
 use super::client::{connect, encoded};
 
 fn connections() -> usize {
-    scaled(200, 1_000)
+    quick_or_full(200, 1_000)
 }
 
 fn connect_bytes(number: usize) -> Vec<u8> {

@@ -13,18 +13,18 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::besieged::{BASE_MB, Besieged, allowed, local};
 use super::client::{connect, encoded};
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use crate::support::ports::free_port;
 use crate::support::wait::PATIENCE;
 
 const THREADS: usize = 4;
 
 fn handshakes() -> usize {
-    scaled(300, 3_000)
+    quick_or_full(300, 3_000)
 }
 
 fn stalled() -> usize {
-    scaled(200, 1_000)
+    quick_or_full(200, 1_000)
 }
 
 /// A node with a listener for TLS, one for WebSocket and one for both.
@@ -200,7 +200,7 @@ fn lines_of_an_http_head_without_an_end() {
     let mut fortress = Fortress::start("4s");
     let lines = "X-Endless: and on\r\n".repeat(1_000);
     let head = upgrade("");
-    for _ in 0..scaled(10, 50) {
+    for _ in 0..quick_or_full(10, 50) {
         let mut stream = connect_to(fortress.ws);
         let _ = stream.write_all(&head[..head.len() - 2]);
         let _ = (0..200).all(|_| stream.write_all(lines.as_bytes()).is_ok());

@@ -1,7 +1,7 @@
 //! Topics of as many levels as their bytes allow. A text has 65,535 bytes at most, so
 //! nobody can say more than 65,536 levels.
 
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{
     Connect, FilterRequest, LastWill, Packet, Publish, Subscribe, SubscribeRequests,
@@ -15,7 +15,7 @@ use super::client::{Client, id, message};
 const VERSIONS: [Version; 2] = [Version::V3_1_1, Version::V5];
 
 fn turns() -> usize {
-    scaled(3, 50)
+    quick_or_full(3, 50)
 }
 
 fn topic() -> String {

@@ -1,6 +1,6 @@
 //! As many retained topics as one connection can send.
 
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, Publish};
 use quorate_mqtt::version::Version;
@@ -14,7 +14,7 @@ const WINDOW: usize = 1_000;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
 fn topic_count() -> usize {
-    scaled(30_000, 1_000_000)
+    quick_or_full(30_000, 1_000_000)
 }
 
 /// Publishes each to a topic of its own, and says how many were taken.
@@ -51,7 +51,7 @@ fn publish_all(client: &mut Client, topics: usize) -> usize {
 #[test]
 fn retained_topics_beyond_the_quota_use_no_memory() {
     let bound = format!("mqtt.max_retained_messages={BOUND}");
-    let mut besieged = Besieged::start_heavy(&[&bound]);
+    let mut besieged = Besieged::start_cpu(&[&bound]);
     let mut client = Client::let_in(besieged.mqtt, Version::V5, "hoarder");
     assert_eq!(publish_all(&mut client, topic_count()), BOUND);
     besieged.assert_serves();

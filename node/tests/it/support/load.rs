@@ -2,28 +2,25 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use quorate_faults::scale::is_full;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-pub(crate) type HeavyGuard = MutexGuard<'static, ()>;
-
-fn is_full() -> bool {
-    std::env::var_os("TEST_FULL").is_some_and(|value| value == "1")
-}
+pub(crate) type CpuGuard = MutexGuard<'static, ()>;
 
 /// Returns `full` if `TEST_FULL=1` is set, and `quick` otherwise.
-pub(crate) fn scaled<T>(quick: T, full: T) -> T {
+pub(crate) fn quick_or_full<T>(quick: T, full: T) -> T {
     if is_full() { full } else { quick }
 }
 
 /// Keeps other CPU-heavy tests waiting until the guard is dropped. Not reentrant.
-pub(crate) fn heavy() -> HeavyGuard {
+pub(crate) fn exclusive_cpu() -> CpuGuard {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// [`heavy`] for a test that is CPU-heavy only at full size.
-pub(crate) fn heavy_if_full() -> Option<HeavyGuard> {
-    is_full().then(heavy)
+/// [`exclusive_cpu`] for a test that is CPU-heavy only at full size.
+pub(crate) fn exclusive_cpu_if_full() -> Option<CpuGuard> {
+    is_full().then(exclusive_cpu)
 }
 
 /// Raises the soft limit to the hard limit: all tests share one descriptor table.

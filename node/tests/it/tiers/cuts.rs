@@ -112,9 +112,15 @@ pub(crate) fn a_node_serves_on(home: &Path) {
     });
 }
 
-/// It stops to serve before others do that in its place, and sends its clients away: also if it
-/// reaches other replicants, for they do serve.
-pub(crate) fn a_node_is_cut_off(home: &Path, from_cores_alone: bool) {
+#[derive(PartialEq)]
+pub(crate) enum Partition {
+    FromAllNodes,
+    FromCores,
+}
+
+/// A partitioned replicant fences itself before other nodes take over its clients, and then
+/// redirects them. It does so even if it still reaches other replicants, since those can serve.
+pub(crate) fn a_node_is_cut_off(home: &Path, partition: Partition) {
     let mut tiers = Tiers::start(home, 1, 1);
     let mut lonely = tiers.new_replicant(home, "lonely");
     let [core, other] = [&tiers.cores.nodes[0], &tiers.replicants[0].node];
@@ -132,7 +138,8 @@ pub(crate) fn a_node_is_cut_off(home: &Path, from_cores_alone: bool) {
     links[..2]
         .iter()
         .for_each(|link| link.let_pass(false, false));
-    links[2].let_pass(from_cores_alone, from_cores_alone);
+    let reaches_replicant = partition == Partition::FromCores;
+    links[2].let_pass(reaches_replicant, reaches_replicant);
     let mut moved = client(tiers.address(0), "moves");
     moved.subscribe_to("news", QoS::AtLeastOnce);
     println!(

@@ -17,7 +17,7 @@ use super::messages::ALL;
 use super::shim::Shim;
 use crate::client::{Client, id, message};
 use crate::support::ask;
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use crate::support::wait::{PATIENCE, until};
 
 /// Messages to a node that takes none.
@@ -27,7 +27,7 @@ const SHARED: u16 = 20;
 
 /// Between two messages of a publisher.
 fn pace() -> Duration {
-    scaled(Duration::from_millis(200), Duration::from_millis(20))
+    quick_or_full(Duration::from_millis(200), Duration::from_millis(20))
 }
 
 /// The longest that any client had to wait while something happened.
@@ -322,7 +322,7 @@ pub(crate) fn a_replicant_is_paused(tiers: &Tiers) {
     let took = start.elapsed();
     println!("a SUBACK with a paused replicant took {took:?}");
     let mut publishers = [0, 1].map(|node| client(tiers.address(node), &format!("calm{node}")));
-    for number in 0..scaled(16, FLOOD) {
+    for number in 0..quick_or_full(16, FLOOD) {
         let publisher = &mut publishers[usize::from(number) % 2];
         publisher.publish(&message(
             "patience",

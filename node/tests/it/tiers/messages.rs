@@ -10,13 +10,13 @@ use quorate_mqtt::version::Version;
 
 use super::fixture::{Tiers, client};
 use crate::client::{Client, message};
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use crate::support::wait::until;
 
 pub(crate) const ALL: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 fn message_count() -> u32 {
-    scaled(20, 200)
+    quick_or_full(20, 200)
 }
 
 pub(crate) fn every_pair(tiers: &Tiers) {

@@ -1,5 +1,4 @@
-//! Cores and replicants as processes, and real connections of MQTT clients: many nodes are
-//! one broker, whatever happens to some of them.
+//! Multi-process cluster tests with real MQTT clients, under crashes, pauses and partitions.
 
 mod cuts;
 mod faults;
@@ -17,14 +16,19 @@ mod shim;
 
 use std::time::Duration;
 
+use cuts::Partition;
 use fixture::Tiers;
 use quorate_faults::LoopDisk;
 
-use crate::support::load::{heavy_if_full, scaled};
+use crate::support::load::{exclusive_cpu_if_full, quick_or_full};
+
+/// Indexes of the replicants that the session scenarios connect their clients to.
+const SUBSCRIBER_NODE: usize = 0;
+const PUBLISHER_NODE: usize = 2;
 
 /// Runs `scenario` on three cores and three replicants with default timeouts.
 fn with_tiers(scenario: impl FnOnce(&mut Tiers)) {
-    let _heavy = heavy_if_full();
+    let _cpu = exclusive_cpu_if_full();
     let home = tempfile::tempdir().unwrap();
     let mut tiers = Tiers::start(home.path(), 3, 3);
     scenario(&mut tiers);
@@ -34,7 +38,7 @@ fn with_tiers(scenario: impl FnOnce(&mut Tiers)) {
 fn messages_are_routed_between_nodes() {
     with_tiers(|tiers| {
         messages::every_pair(tiers);
-        messages::seen_by_all_after_the_suback(tiers, scaled(400, 10_000));
+        messages::seen_by_all_after_the_suback(tiers, quick_or_full(400, 10_000));
         messages::nobody_listens(tiers);
         messages::retained_everywhere(tiers);
         messages::taken_over(tiers);
@@ -92,14 +96,14 @@ fn paused_replicant_blocks_only_its_publishers() {
 #[test]
 fn sessions_survive_a_crash_of_the_subscriber_node() {
     with_tiers(|tiers| {
-        sessions::the_replicant_dies(tiers, "subscriber", 0);
+        sessions::the_replicant_dies(tiers, "subscriber", SUBSCRIBER_NODE);
     });
 }
 
 #[test]
 fn sessions_survive_a_crash_of_the_publisher_node() {
     with_tiers(|tiers| {
-        sessions::the_replicant_dies(tiers, "publisher", 2);
+        sessions::the_replicant_dies(tiers, "publisher", PUBLISHER_NODE);
     });
 }
 
@@ -107,7 +111,7 @@ fn sessions_survive_a_crash_of_the_publisher_node() {
 fn sessions_survive_a_core_crash() {
     with_tiers(|tiers| {
         // The first core formed the cluster and leads the shards.
-        for core in 0..scaled(1, 3) {
+        for core in 0..quick_or_full(1, 3) {
             sessions::cores_die(tiers, &format!("core{core}"), &[core]);
         }
     });
@@ -133,24 +137,24 @@ fn sessions_survive_a_paused_replicant() {
 }
 
 #[test]
-fn sessions_and_groups_follow_reconnecting_clients() {
+fn sessions_and_shared_subscriptions_follow_reconnecting_clients() {
     with_tiers(|tiers| {
-        let stay = Some(Duration::from_millis(200));
-        sessions::go_on(tiers, "hopping", stay, |_| {});
-        sessions::share(tiers, "hopping-group", stay, |_| {});
+        let reconnect_interval = Some(Duration::from_millis(200));
+        sessions::go_on(tiers, "hopping", reconnect_interval, |_| {});
+        sessions::share(tiers, "hopping-group", reconnect_interval, |_| {});
     });
 }
 
 #[test]
-fn groups_deliver_every_message() {
+fn shared_subscriptions_deliver_every_message() {
     with_tiers(|tiers| {
-        sessions::share(tiers, "calm", None, |_| {});
+        sessions::share(tiers, "no-fault", None, |_| {});
         sessions::a_member_keeps_what_it_gets(tiers);
     });
 }
 
 #[test]
-fn groups_survive_a_replicant_crash() {
+fn shared_subscriptions_survive_a_replicant_crash() {
     with_tiers(|tiers| {
         sessions::share(tiers, "member", None, |tiers| {
             tiers.replicants[0].node.kill();
@@ -159,9 +163,9 @@ fn groups_survive_a_replicant_crash() {
 }
 
 #[test]
-fn groups_survive_a_leader_crash() {
+fn shared_subscriptions_survive_a_leader_crash() {
     with_tiers(|tiers| {
-        sessions::share(tiers, "dealer", None, |tiers| {
+        sessions::share(tiers, "leader-crash", None, |tiers| {
             let leader = tiers.cores.leader();
             tiers.cores.nodes[leader].kill();
             tiers.cores.nodes[leader].start();
@@ -170,10 +174,10 @@ fn groups_survive_a_leader_crash() {
     });
 }
 
-/// All of them have one disk, so it is the same moment for each.
+/// All nodes share one loop device, so they lose power simultaneously.
 #[test]
-#[ignore = "mounts a file system, which needs root; .ci/run disk"]
-fn sessions_outlive_the_power_of_all_nodes() {
+#[ignore = "mounts a file system, which needs root; .ci/full disk"]
+fn sessions_survive_cluster_power_loss() {
     let mut disk = LoopDisk::new().unwrap();
     let mut tiers = Tiers::start(&disk.mount_point(), 3, 3);
     for round in 1..=10 {
@@ -185,32 +189,32 @@ fn sessions_outlive_the_power_of_all_nodes() {
 }
 
 #[test]
-fn a_node_that_is_cut_off() {
+fn isolated_replicant_is_fenced_and_redirects_its_clients() {
     let home = tempfile::tempdir().unwrap();
-    cuts::a_node_is_cut_off(home.path(), false);
+    cuts::a_node_is_cut_off(home.path(), Partition::FromAllNodes);
 }
 
 #[test]
-fn a_node_that_is_cut_off_from_the_cores() {
+fn replicant_cut_off_from_cores_is_fenced_and_redirects_its_clients() {
     let home = tempfile::tempdir().unwrap();
-    cuts::a_node_is_cut_off(home.path(), true);
+    cuts::a_node_is_cut_off(home.path(), Partition::FromCores);
 }
 
 #[test]
-fn a_core_that_is_gone() {
+fn replicants_keep_their_clients_while_all_cores_are_down() {
     let home = tempfile::tempdir().unwrap();
     cuts::all_cores_are_gone(home.path());
 }
 
 #[test]
-fn a_node_that_is_told_to_serve_on() {
+fn replicant_keeps_serving_with_fencing_disabled() {
     let home = tempfile::tempdir().unwrap();
     cuts::a_node_serves_on(home.path());
 }
 
 #[test]
-fn nodes_that_do_not_reach_each_other() {
-    let _heavy = heavy_if_full();
+fn core_relays_messages_between_partitioned_replicants() {
+    let _cpu = exclusive_cpu_if_full();
     let home = tempfile::tempdir().unwrap();
     cuts::a_link_breaks(home.path());
 }

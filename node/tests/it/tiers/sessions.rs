@@ -14,30 +14,30 @@ use quorate_mqtt::version::Version;
 use super::fixture::{Tiers, client};
 use super::lasting::{END, GIVES_UP, Numbers, Receipts, Subscriber, publish};
 use crate::client::{Client, message};
-use crate::support::load::scaled;
+use crate::support::load::quick_or_full;
 use crate::support::wait::until;
 
 /// Per publisher, in scenarios with many rounds or a shared subscription.
 const FEWER: u32 = 2_000;
 
 fn pace() -> Duration {
-    scaled(Duration::from_millis(20), Duration::from_millis(2))
+    quick_or_full(Duration::from_millis(20), Duration::from_millis(2))
 }
 
 /// Of each of two publishers.
 fn message_count() -> u32 {
-    scaled(200, 8_000)
+    quick_or_full(200, 8_000)
 }
 
 fn group_count() -> u32 {
-    scaled(200, FEWER)
+    quick_or_full(200, FEWER)
 }
 
 /// Waits for messages of both publishers, so that a fault strikes mid-stream.
 fn wait_for_traffic(numbers: &Mutex<Numbers>) {
     until("messages of both publishers arrive", || {
         let counts = numbers.lock().unwrap().each_ref().map(Vec::len);
-        let is_flowing = counts.iter().all(|count| *count >= scaled(20, 500));
+        let is_flowing = counts.iter().all(|count| *count >= quick_or_full(20, 500));
         is_flowing.then_some(()).ok_or(format!("{counts:?}"))
     });
 }
@@ -174,7 +174,7 @@ pub(crate) fn cores_die(tiers: &mut Tiers, name: &str, victims: &[usize]) {
 /// If they have a disk of their own, that loses its power: what it had not synced is gone.
 pub(crate) fn everything_dies(tiers: &mut Tiers, name: &str, disk: Option<&mut LoopDisk>) {
     let count = if disk.is_some() {
-        scaled(200, FEWER)
+        quick_or_full(200, FEWER)
     } else {
         message_count()
     };

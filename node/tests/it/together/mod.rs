@@ -1,7 +1,7 @@
 //! Nodes that start together for the first time, in any order, and find each other: by each
 //! strategy, they are one cluster in the end.
 //!
-//! What needs servers or rights is ignored unless it is asked for; `.ci/run discovery` does so.
+//! Tests that need external servers or root are ignored by default; `.ci/full discovery` runs them.
 //! `ROUNDS=50 cargo test -p quorate-node --test it together:: -- --include-ignored --show-output` says how
 //! long it takes.
 
