@@ -61,7 +61,22 @@ pub(crate) fn prepare(directory: &Path) -> Result<(), StoreError> {
         disk::mark(&mark)?;
         Watermark::create(directory)?;
     }
-    Ok(())
+    verify_conf(&directory.join("conf"))
+}
+
+/// sled ignores a wrong checksum in its `conf` file, and would report a damaged setting as an
+/// incompatible layout. It recreates a missing or empty file, which is harmless.
+fn verify_conf(path: &Path) -> Result<(), StoreError> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        read => read.map_err(|error| failed("read", path, &error))?,
+    };
+    match bytes.split_last_chunk() {
+        Some((settings, crc)) if crc32fast::hash(settings) != u32::from_le_bytes(*crc) => Err(
+            StoreError::corrupt(path.display(), "its checksum does not match"),
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// The database is there, and durable.

@@ -77,6 +77,23 @@ fn damage_to_sled_files_does_not_go_unseen() {
     }
 }
 
+#[test]
+fn damaged_conf_file_is_reported_as_corruption() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(open_sled(directory.path()).unwrap());
+    let path = directory.path().join("conf");
+    let intact = std::fs::read(&path).unwrap();
+    for at in 0..intact.len() {
+        let mut bytes = intact.clone();
+        bytes[at] ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+        let error = open_sled(directory.path()).unwrap_err().to_string();
+        assert!(error.contains("conf is corrupt"), "byte {at}: {error}");
+    }
+    std::fs::write(&path, intact).unwrap();
+    open_sled(directory.path()).unwrap();
+}
+
 /// Such a database is not opened with what would destroy it.
 #[test]
 fn segments_of_another_size_are_refused() {
