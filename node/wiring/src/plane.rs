@@ -13,7 +13,7 @@ use quorate_model::shard::{GroupWish, LogRead};
 use quorate_model::view::ClusterView;
 use quorate_transport::Backoff;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::member::{Member, unavailable};
 
@@ -24,6 +24,10 @@ const WAITING_PROPOSALS: usize = 256;
 /// core tier takes.
 const COMMANDS_AT_ONCE: usize = 16_384;
 const BYTES_AT_ONCE: usize = 4 * 1024 * 1024;
+/// Long polls for shared subscriptions that may be in flight; further ones queue in order. They
+/// share an RPC channel of 1,024 calls with the appends and reads of the message log. Without this
+/// limit they would starve those, time out while they wait for the channel, and retry.
+const MAX_GROUP_POLLS: usize = 768;
 
 pub struct ClusterPlane {
     member: Member,
@@ -31,6 +35,7 @@ pub struct ClusterPlane {
     runtime: Handle,
     read_backoff: ShardBackoff,
     group_backoff: ShardBackoff,
+    group_polls: Arc<Semaphore>,
     /// How long all others are waited for.
     visibility_wait: Duration,
 }
@@ -66,6 +71,7 @@ impl ClusterPlane {
             runtime: Handle::current(),
             read_backoff: ShardBackoff::default(),
             group_backoff: ShardBackoff::default(),
+            group_polls: Arc::new(Semaphore::new(MAX_GROUP_POLLS)),
             visibility_wait,
         };
         (Arc::new(plane), serving)
@@ -138,10 +144,12 @@ impl ControlPlane for ClusterPlane {
 
     fn take_for_group(&self, wish: GroupWish, done: DealtDone) {
         let (backoff, shard) = (self.group_backoff.clone(), wish.shard);
-        let member = self.member.clone();
+        let (member, polls) = (self.member.clone(), Arc::clone(&self.group_polls));
         let _entered = self.runtime.enter();
-        // As a question about the log.
+        // The broker has at most one poll per group and shard, which bounds these tasks.
         drop(quorate_core::spawn(async move {
+            // Held during the backoff too, which bounds the retry rate. Never closed.
+            let _permit = polls.acquire().await;
             let dealt = member.take_for_group(wish).await;
             backoff.pace(shard, dealt.is_ok()).await;
             done(dealt);

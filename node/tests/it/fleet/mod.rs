@@ -18,7 +18,7 @@ mod workload;
 use std::time::{Duration, Instant};
 
 use scenario::{PRIMARY, STANDBY, Scenario};
-use workload::Fleet;
+use workload::{FilterKind, Fleet};
 
 /// Messages per second, over all publishers.
 const RATE: usize = 4_000;
@@ -38,7 +38,7 @@ fn backlog_is_delivered_after_replicant_failover() {
         sessions,
         filters_per_session: 1,
         topic_bytes: 24,
-        wildcard: false,
+        filters: FilterKind::Exact,
     });
     scenario.subscribe();
     scenario.publish((0..sessions).cycle().take(MESSAGES), RATE);
@@ -59,7 +59,7 @@ fn offline_wildcard_sessions_catch_up_despite_core_failure() {
         sessions,
         filters_per_session: 1,
         topic_bytes: 24,
-        wildcard: true,
+        filters: FilterKind::Wildcard,
     });
     scenario.subscribe();
     scenario.disconnect();
@@ -82,7 +82,7 @@ fn mass_disconnect_does_not_force_snapshots() {
         sessions: session_count(5_000),
         filters_per_session: 50,
         topic_bytes: 100,
-        wildcard: false,
+        filters: FilterKind::Exact,
     };
     // 11 is below 50 and coprime with it, so a sample covers every session and filter position.
     let sample = |first: usize| (first..fleet.topics()).step_by(11);
@@ -114,7 +114,7 @@ fn client_with_huge_filters_does_not_force_snapshots() {
         sessions: 1,
         filters_per_session: 1_024,
         topic_bytes: 16 * 1_024,
-        wildcard: false,
+        filters: FilterKind::Exact,
     };
     let mut scenario = Scenario::start(fleet);
     scenario.require_stability();
@@ -128,4 +128,20 @@ fn client_with_huge_filters_does_not_force_snapshots() {
         scenario.wait_delivered();
         scenario.probe();
     }
+}
+
+#[test]
+#[ignore = "full-size scenario; needs a release binary"]
+fn polls_of_many_shared_subscriptions_do_not_fence_the_replicant() {
+    let mut scenario = Scenario::start(Fleet {
+        sessions: session_count(1_000),
+        filters_per_session: 50,
+        topic_bytes: 24,
+        filters: FilterKind::Shared,
+    });
+    scenario.require_stability();
+    scenario.subscribe();
+    scenario.publish(0..200, 20);
+    scenario.wait_acked(200);
+    scenario.probe();
 }

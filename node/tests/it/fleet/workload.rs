@@ -35,7 +35,15 @@ pub(super) struct Fleet {
     pub(super) sessions: usize,
     pub(super) filters_per_session: usize,
     pub(super) topic_bytes: usize,
-    pub(super) wildcard: bool,
+    pub(super) filters: FilterKind,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum FilterKind {
+    Exact,
+    Wildcard,
+    /// Each filter is a shared subscription with a single member.
+    Shared,
 }
 
 impl Fleet {
@@ -54,10 +62,11 @@ impl Fleet {
     }
 
     fn filter(self, topic: usize) -> String {
-        match (self.wildcard, topic % 2) {
-            (false, _) => self.topic_name(topic),
-            (true, 0) => format!("fleet/{topic}/#"),
-            (true, _) => format!("+/{topic}/+"),
+        match (self.filters, topic % 2) {
+            (FilterKind::Exact, _) => self.topic_name(topic),
+            (FilterKind::Wildcard, 0) => format!("fleet/{topic}/#"),
+            (FilterKind::Wildcard, _) => format!("+/{topic}/+"),
+            (FilterKind::Shared, _) => format!("$share/group/{}", self.topic_name(topic)),
         }
     }
 }
