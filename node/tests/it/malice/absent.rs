@@ -1,6 +1,8 @@
 //! Clients that stay away while messages come for them.
 
 use std::collections::BTreeSet;
+use std::thread;
+use std::time::Duration;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
@@ -91,6 +93,8 @@ fn check(keeps: &str) {
     });
     let mut publishers: Vec<Client> = publishers.collect();
     let mut publish = |number: usize| {
+        // Messages in different shards are ordered by their timestamps, which count milliseconds.
+        thread::sleep(Duration::from_millis(2));
         let payload = format!("{number:>1000}");
         let news = message("news/of/today", QoS::AtLeastOnce, payload.as_bytes());
         let publisher = &mut publishers[number % PUBLISHERS];
