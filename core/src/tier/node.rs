@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures::future::BoxFuture;
 use quinn::AsyncUdpSocket;
 use quorate_model::cluster::ClusterName;
 use quorate_model::ids::{NodeId, Revision};
@@ -347,8 +348,16 @@ impl Inner {
         self.life.borrow().clone()
     }
 
-    /// Begins a life in the cluster that the identity names.
-    pub(crate) async fn live(self: &Arc<Self>) -> Result<Arc<Life>, NodeError> {
+    /// Starts the Raft groups, transport and background tasks of the current incarnation.
+    ///
+    /// An unboxed future is compiled in the crate that polls it, together with every task that it
+    /// spawns. That would put openraft in the `node` crate, which `release` does not optimize.
+    #[inline(never)]
+    pub(crate) fn live(self: &Arc<Self>) -> BoxFuture<'_, Result<Arc<Life>, NodeError>> {
+        Box::pin(self.start_incarnation())
+    }
+
+    async fn start_incarnation(self: &Arc<Self>) -> Result<Arc<Life>, NodeError> {
         let identity = self.identity();
         let Some(membership) = identity.membership() else {
             return Err(NodeError::Failed(String::from("the node is in no cluster")));
