@@ -184,20 +184,6 @@ impl Reactor {
         true
     }
 
-    /// Handles a reset or a failed write. Input behind a full backlog may end in a DISCONNECT, so
-    /// the backlog is flushed and reads resume; they end the connection at the end of the input.
-    pub(super) fn on_socket_error(&mut self, key: ConnectionKey) {
-        let is_fenced = self.is_fenced;
-        match self.connection(key) {
-            Some(it) if it.sequencer.is_stalled() && it.has_room() && !is_fenced => {
-                it.is_half_closed = true;
-                it.sequencer.set_flushing(true);
-                self.wake_backlog(key);
-            }
-            _ => self.lose(key),
-        }
-    }
-
     /// Called when the client has gone. Returns true if the connection has a backlog, and so ends
     /// only after that has drained.
     pub(super) fn defer_close(&mut self, key: ConnectionKey) -> bool {

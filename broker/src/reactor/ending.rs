@@ -1,5 +1,6 @@
 //! Connections and sessions that end.
 
+use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -51,6 +52,30 @@ impl Reactor {
         }
         if let Phase::Live(session) = before {
             self.detach(session);
+        }
+    }
+
+    /// Handles a reset or a failed write. Input that has already arrived may end in a DISCONNECT,
+    /// so the connection ends only when reads reach the end of it. A connection that is paused
+    /// until the cluster makes progress ends at once.
+    pub(super) fn on_socket_error(&mut self, key: ConnectionKey) {
+        let is_fenced = self.is_fenced;
+        let Some(connection) = self.connection(key) else {
+            return;
+        };
+        let can_flush = connection.sequencer.is_stalled() && !is_fenced;
+        if connection.session().is_none() || (connection.is_held && !can_flush) {
+            return self.lose(key);
+        }
+        if !std::mem::replace(&mut connection.is_half_closed, true) {
+            // Not every write error ends the input.
+            let _ = connection.socket.shutdown(Shutdown::Both);
+        }
+        if can_flush {
+            connection.sequencer.set_flushing(true);
+            self.wake_backlog(key);
+        } else {
+            self.ready.push(key);
         }
     }
 

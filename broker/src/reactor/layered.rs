@@ -152,7 +152,7 @@ impl Reactor {
         match written {
             Ok(Written::All) => self.wrote_all(key),
             Ok(Written::Some) => {}
-            Err(_) => return self.lose(key),
+            Err(_) => return self.on_socket_error(key),
         }
         self.read_again(key);
     }

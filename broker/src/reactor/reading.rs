@@ -65,8 +65,10 @@ impl Reactor {
         let Some(connection) = self.connection(key) else {
             return;
         };
-        // A client that does not read its answers is not asked for more.
-        if connection.phase.is_waiting() || connection.is_held || !connection.has_room() {
+        // Reads pause while the client leaves its output unread. After it has closed, the socket's
+        // receive buffer bounds the remaining input.
+        let is_backed_up = !connection.has_room() && !connection.is_half_closed;
+        if connection.phase.is_waiting() || connection.is_held || is_backed_up {
             connection.may_read = true;
             return;
         }

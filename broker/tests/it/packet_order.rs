@@ -7,6 +7,7 @@ use std::time::Duration;
 use quinn::TransportConfig;
 use quorate_broker::{Carrier, TlsVersion};
 use quorate_model::retained::QoS;
+use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{
     Connect, Disconnect, LastWill, Packet, Publish, PublishProperties, SubscriptionOptions,
 };
@@ -325,16 +326,20 @@ fn connection_reset_with_a_full_backlog_loses_nothing() {
     let mut client = broker.connect(&requester(false));
     broker.plane.hold_back();
     send_subscribe(&mut client, "reply");
-    // Closing with the PINGRESP unread resets the connection.
-    client.send(&Packet::PingReq);
+    // A reset discards what the client's kernel has not sent yet, and many small writes can
+    // exhaust the congestion window. This single write fits into one loopback segment.
+    let mut bytes = Vec::new();
+    encode(Version::V5, &Packet::PingReq, &mut bytes);
+    let publish = Packet::Publish(message("request", QoS::AtMostOnce, b"x"));
     for _ in 0..MESSAGES {
-        client.send(&Packet::Publish(message("request", QoS::AtMostOnce, b"x")));
+        encode(Version::V5, &publish, &mut bytes);
     }
-    send_disconnect(&mut client);
-    // The second ping is read in a later reactor turn than the packets above, so the backlog has
-    // filled before the reset.
-    responder.expect_silence();
-    responder.expect_silence();
+    let disconnect = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
+    encode(Version::V5, &disconnect, &mut bytes);
+    client.send_bytes(&bytes);
+    // The PINGRESP shows that the broker has read the segment. Closing with it unread resets the
+    // connection.
+    client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
     drop(client);
     for _ in 0..MESSAGES {
         responder.expect_message("request", b"x");
@@ -342,4 +347,30 @@ fn connection_reset_with_a_full_backlog_loses_nothing() {
     broker.plane.decide_all();
     let _client = broker.connect(&requester(false));
     responder.expect_silence();
+}
+
+#[test]
+fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
+    let authority = Authority::make();
+    let payload = vec![0; 64 * 1024];
+    for (carrier, way) in Way::all(&authority) {
+        let broker = broker_on(carrier);
+        let mut responder = responder(&broker);
+        let mut client = Client::over(way.open(broker.broker().addresses()[1]), Version::V5);
+        client.connect(&requester(false));
+        client.subscribe_to("flood", QoS::AtMostOnce);
+        // More than the socket buffers hold, so the broker stops reading from the client.
+        for _ in 0..128 {
+            responder.publish(&message("flood", QoS::AtMostOnce, &payload));
+        }
+        responder.expect_silence();
+        client.publish(&message("request", QoS::AtMostOnce, b"last"));
+        send_disconnect(&mut client);
+        // Closing with unread messages resets the connection, and the broker's next write fails.
+        drop(client);
+        responder.expect_message("request", b"last");
+        // A takeover would publish a will that is still pending.
+        let _client = broker.connect(&requester(false));
+        responder.expect_silence();
+    }
 }
