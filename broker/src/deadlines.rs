@@ -25,6 +25,8 @@ pub(crate) enum Subject {
     Paced(ConnectionKey),
     /// A connection whose client has gone while packets were still queued.
     DeferredClose(ConnectionKey),
+    /// A connection whose socket has failed and whose remaining input is still being read.
+    FailedSocket(ConnectionKey),
     /// A listener that has accepted faster than it may, by its place on the reactor.
     Listener(u16),
     /// A client whose session another node was to leave.

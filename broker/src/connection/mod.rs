@@ -59,6 +59,9 @@ pub(crate) struct Connection {
     /// The client sends no more: what has been read to its end is over. The socket says
     /// so once, and perhaps together with the last bytes.
     pub(crate) is_half_closed: bool,
+    /// The socket was reset or a write failed. Nothing more is written, but input that has
+    /// already arrived is still read.
+    pub(crate) has_failed: bool,
 }
 
 /// How far the client has come.

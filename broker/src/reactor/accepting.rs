@@ -168,6 +168,7 @@ impl Reactor {
             is_held: false,
             sequencer: Sequencer::default(),
             is_half_closed: false,
+            has_failed: false,
         };
         match has_handshake {
             // The work of handshakes is spread. All else is little until it is known

@@ -73,6 +73,17 @@ impl Reactor {
     pub(super) fn stall(&mut self, key: ConnectionKey) {
         if self.begin_to_hold(key) {
             self.connections[key.place].sequencer.stall();
+            self.unblock_failed_socket(key);
+        }
+    }
+
+    /// Flushes a full backlog if it keeps the remaining input of a failed socket from being read.
+    /// A fenced node does not, because flushing would drop its QoS 2 messages.
+    pub(super) fn unblock_failed_socket(&mut self, key: ConnectionKey) {
+        let connection = &mut self.connections[key.place];
+        if connection.has_failed && connection.sequencer.is_stalled() && !self.is_fenced {
+            connection.sequencer.set_flushing(true);
+            self.wake_backlog(key);
         }
     }
 

@@ -17,6 +17,8 @@ use crate::session_table::SessionKey;
 
 /// How long a client may take to read its last words.
 const LINGER_MS: u64 = 2_000;
+/// How long backpressure or a rate limit may delay the remaining input of a failed socket.
+const FAILED_SOCKET_GRACE_MS: u64 = 2_000;
 
 impl Reactor {
     /// The broker ends the connection: the session is told at once, and the socket is
@@ -56,27 +58,22 @@ impl Reactor {
     }
 
     /// Handles a reset or a failed write. Input that has already arrived may end in a DISCONNECT,
-    /// so the connection ends only when reads reach the end of it. A connection that is paused
-    /// until the cluster makes progress ends at once.
+    /// so a client with a session is read until EOF or [`FAILED_SOCKET_GRACE_MS`] has passed.
+    /// Repeated calls do not extend that time.
     pub(super) fn on_socket_error(&mut self, key: ConnectionKey) {
-        let is_fenced = self.is_fenced;
-        let Some(connection) = self.connection(key) else {
-            return;
-        };
-        let can_flush = connection.sequencer.is_stalled() && !is_fenced;
-        if connection.session().is_none() || (connection.is_held && !can_flush) {
+        let connection = self.connection(key);
+        let Some(connection) = connection.filter(|it| it.session().is_some()) else {
             return self.lose(key);
-        }
-        if !std::mem::replace(&mut connection.is_half_closed, true) {
-            // Not every write error ends the input.
+        };
+        if !std::mem::replace(&mut connection.has_failed, true) {
+            // Force EOF after the buffered input: some write errors leave the socket open.
             let _ = connection.socket.shutdown(Shutdown::Both);
-        }
-        if can_flush {
-            connection.sequencer.set_flushing(true);
-            self.wake_backlog(key);
-        } else {
+            connection.is_half_closed = true;
             self.ready.push(key);
+            let deadline = self.now.plus_millis(FAILED_SOCKET_GRACE_MS);
+            self.deadlines.add(deadline, Subject::FailedSocket(key));
         }
+        self.unblock_failed_socket(key);
     }
 
     /// The socket is gone.
@@ -175,6 +172,7 @@ impl Reactor {
                     Subject::Groups => self.on_groups_deadline(),
                     Subject::Paced(key) => self.on_pace(key),
                     Subject::DeferredClose(key) => self.flush_backlog(key),
+                    Subject::FailedSocket(key) => self.lose(key),
                     Subject::Listener(listener) => {
                         self.on_listener_deadline(usize::from(listener));
                     }

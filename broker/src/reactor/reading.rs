@@ -65,10 +65,10 @@ impl Reactor {
         let Some(connection) = self.connection(key) else {
             return;
         };
-        // Reads pause while the client leaves its output unread. After it has closed, the socket's
-        // receive buffer bounds the remaining input.
-        let is_backed_up = !connection.has_room() && !connection.is_half_closed;
-        if connection.phase.is_waiting() || connection.is_held || is_backed_up {
+        // Reads pause while too much output is unsent. A failed socket never sends it, and its
+        // receive buffer bounds the input that is left.
+        let waits_for_output = !connection.has_room() && !connection.has_failed;
+        if connection.phase.is_waiting() || connection.is_held || waits_for_output {
             connection.may_read = true;
             return;
         }

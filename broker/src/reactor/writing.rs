@@ -38,6 +38,9 @@ impl Reactor {
             return;
         };
         connection.is_dirty = false;
+        if connection.has_failed {
+            return self.on_socket_error(key);
+        }
         // A client that does not read fast enough is not read from; that it reads at all
         // is the only word of it.
         let unread = connection.may_read.then(|| connection.pending());

@@ -1,6 +1,7 @@
 //! A client's packets take effect in the order it sent them.
 
 use std::net::Shutdown;
+use std::num::NonZeroU32;
 use std::thread;
 use std::time::Duration;
 
@@ -373,4 +374,25 @@ fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
         let _client = broker.connect(&requester(false));
         responder.expect_silence();
     }
+}
+
+#[test]
+fn reset_connection_does_not_outlive_its_client_on_a_rate_limited_listener() {
+    let mut limited = listener(Carrier::TCP);
+    limited.max_messages_rate = NonZeroU32::new(10);
+    let broker = TestBroker::on(vec![listener(Carrier::TCP), limited]);
+    let mut responder = responder(&broker);
+    let mut client = Client::open(broker.broker().addresses()[1], Version::V5);
+    client.connect(&requester(false));
+    // At this rate, reading them takes at least 100 s, far longer than the test waits.
+    let mut bytes = Vec::new();
+    for _ in 0..1_000 {
+        encode(Version::V5, &Packet::PingReq, &mut bytes);
+        let publish = Packet::Publish(message("other", QoS::AtMostOnce, b"x"));
+        encode(Version::V5, &publish, &mut bytes);
+    }
+    client.send_bytes(&bytes);
+    client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
+    drop(client);
+    responder.expect_message("request", b"will");
 }
