@@ -72,9 +72,7 @@ async fn what_was_written_here_meanwhile_waits_for_an_operator() {
     let (was_admitted, go_on) = guest.hold_up(FaultPoint::JoinAdmitted);
     let first = order(&host, token_of(&member).await);
     node.join(first.clone()).await.unwrap();
-    tokio::task::spawn_blocking(move || was_admitted.recv().unwrap())
-        .await
-        .unwrap();
+    was_admitted.await;
     let setting = Command::SetSetting {
         key: String::from("here"),
         value: String::from("first"),

@@ -176,8 +176,12 @@ impl Home {
         self.disk().identity.clone().expect("a node has lived here")
     }
 
-    /// Holds a step up: the first end tells that it is reached, the other lets go of it.
-    pub(super) fn hold_up(&self, at: FaultPoint) -> (mpsc::Receiver<()>, mpsc::SyncSender<()>) {
+    /// Pauses the node at a fault point. The future completes when the node gets there, and panics
+    /// if it does not in time. The sender resumes the node.
+    pub(super) fn hold_up(
+        &self,
+        at: FaultPoint,
+    ) -> (impl Future<Output = ()> + use<>, mpsc::SyncSender<()>) {
         let (reached, was_reached) = mpsc::sync_channel(1);
         let (go_on, may_go_on) = mpsc::sync_channel(1);
         let may_go_on = Mutex::new(may_go_on);
@@ -186,6 +190,10 @@ impl Home {
                 may_go_on.lock().unwrap().recv().unwrap();
             }
         });
+        let was_reached = async move {
+            let wait = tokio::task::spawn_blocking(move || was_reached.recv_timeout(PATIENCE));
+            assert!(wait.await.unwrap().is_ok(), "{at:?} was not reached");
+        };
         (was_reached, go_on)
     }
 

@@ -71,19 +71,24 @@ async fn who_is_admitted_while_the_old_authority_goes_is_not_shut_out() {
     let (host, guest) = (Home::new("host"), Home::new("guest"));
     let member = founded(&host).await;
     member.rotate_authority().await.unwrap();
-    until("the host has its new certificate", || {
-        let identity = host.stored();
-        identity.membership().unwrap().credentials.signer() == 2
-    })
-    .await;
+    // Wait for the report that `finish_rotation` checks. The certificate is stored before that.
+    let renewed = async {
+        loop {
+            let status = member.status().await.unwrap();
+            if status.reports.values().all(|report| report.authority == 2) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let renewed = tokio::time::timeout(PATIENCE, renewed).await;
+    renewed.expect("the host uses its new certificate");
     let (was_reached, go_on) = host.hold_up(FaultPoint::AuthorityUnneeded);
     let finishing = tokio::spawn({
         let member = member.clone();
         async move { member.finish_rotation().await }
     });
-    tokio::task::spawn_blocking(move || was_reached.recv().unwrap())
-        .await
-        .unwrap();
+    was_reached.await;
     admitted_in_vain(&guest, &host, &member).await;
     go_on.send(()).unwrap();
     let refused = finishing.await.unwrap();

@@ -243,9 +243,7 @@ async fn a_promise_outlives_the_process() {
     }
     let (reached, go_on) = homes[0].hold_up(FaultPoint::FormingAgreed);
     let nodes = start(&homes).await;
-    tokio::task::spawn_blocking(move || reached.recv().unwrap())
-        .await
-        .unwrap();
+    reached.await;
     let promised = |home: &Home| match home.stored().standing {
         Standing::Waiting(candidacy) => candidacy.promise,
         other => panic!("{other:?}"),
