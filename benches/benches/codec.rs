@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use criterion::{Criterion, Throughput};
 use quorate_benches::hand_codec;
-use quorate_model::command::{ArchivedBatch, Batch, Command, Request};
-use quorate_model::frame::HEADER_BYTES;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp};
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::wire;
+use quorate_model::protocol::frame::HEADER_BYTES;
+use quorate_model::protocol::wire;
+use quorate_model::state::command::{ArchivedBatch, Batch, Command, Request};
+use quorate_model::topic::filter::TopicFilter;
 use rkyv::rancor::Error;
 use rkyv::util::AlignedVec;
 

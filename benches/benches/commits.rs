@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 use callers::{BenchCore, operation, run_callers, start_cores};
 use criterion::{BenchmarkId, Criterion, Throughput};
 use quorate_core::Role;
-use quorate_model::command::{Batch, Request};
 use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp};
-use quorate_model::wire;
+use quorate_model::protocol::wire;
+use quorate_model::state::command::{Batch, Request};
 use quorate_raft_store::{Engine, SledEngine, Tree, Write};
 
 const LONE_OPERATIONS: usize = 2_000;

@@ -11,7 +11,7 @@ use criterion::Criterion;
 use quorate_benches::baseline_trie::BaselineTrie;
 use quorate_benches::counting_allocator::CountingAllocator;
 use quorate_benches::filter_mix::FilterMix;
-use quorate_model::index::{FilterIndex, MatchCache};
+use quorate_model::topic::index::{FilterIndex, MatchCache};
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;

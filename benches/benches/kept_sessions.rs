@@ -10,14 +10,14 @@ use std::time::Instant;
 
 use quorate_benches::counting_allocator::CountingAllocator;
 use quorate_benches::routes::RouteFeed;
-use quorate_model::client_id::ClientId;
-use quorate_model::command::Command;
 use quorate_model::ids::{Epoch, MessageNumber, Revision};
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 use quorate_model::session::{
     Position, SessionWish, Subscription, SubscriptionTerms, SubscriptionWish,
 };
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;

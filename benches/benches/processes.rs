@@ -20,8 +20,8 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use callers::{BenchCore, NODES, form, node_name, run_callers, run_share, start_core, start_cores};
 use futures::future::BoxFuture;
+use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
-use quorate_model::member::Roles;
 use quorate_transport::{
     Authority, Caller, Credentials, Environment, Hello, NodeKey, PROTOCOLS, Parts, PeerDirectory,
     PeerIdentity, Serve, Service, Subject, Transport, TransportConfig,

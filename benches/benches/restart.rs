@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use quorate_benches::routes::{forming, route};
 use quorate_core::{Core, CoreConfig, IoMode, MemoryNetwork, NoObserver, SystemClock};
-use quorate_model::command::Command;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::state::ClusterState;
+use quorate_model::state::command::Command;
 use quorate_raft_store::SledEngine;
 
 const ROUTES: usize = 1_000_000;

@@ -14,9 +14,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
-use quorate_model::member::Roles;
-use quorate_model::node_name::NodeName;
 use quorate_transport::{
     Authority, Caller, Credentials, Environment, FlowReceiver, Hello, KnownPeer, NodeKey,
     PROTOCOLS, Parts, PeerDirectory, PeerIdentity, Serve, Service, Subject, Transport,

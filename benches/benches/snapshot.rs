@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use quorate_benches::routes::RouteFeed;
 use quorate_model::ids::NodeId;
 use quorate_model::state::ClusterState;
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::topic::filter::TopicFilter;
 
 const ROUTES: usize = 1_000_000;
 /// Routes in one entry while the snapshot is taken.

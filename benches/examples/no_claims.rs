@@ -20,12 +20,12 @@ use quorate_broker::{
     AuthenticationConfig, Broker, BrokerConfig, Carrier, ControlPlane, Decided, Done,
     ListenerConfig, Patience, SharedStrategy,
 };
-use quorate_model::command::Command;
 use quorate_model::ids::{Epoch, Revision};
 use quorate_model::mutant::Planted;
-use quorate_model::reply::Reply;
 use quorate_model::retained::RetainedBound;
-use quorate_model::view::ClusterView;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_model::state::view::ClusterView;
 use quorate_mqtt::limits::Limits;
 
 struct Yes {
@@ -71,7 +71,7 @@ fn main() {
         listeners: vec![listener],
         authentication: AuthenticationConfig::default(),
         limits: Limits::default(),
-        max_unfinished_bytes: 1 << 30,
+        max_partial_packet_bytes: 1 << 30,
         max_sessions: 1_000_000,
         retained_bound: RetainedBound::NONE,
         shared_strategy: SharedStrategy::RoundRobin,

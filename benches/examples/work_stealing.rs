@@ -19,9 +19,9 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Instant;
 
 use clap::Parser;
-use quorate_model::client_id::ClientId;
-use quorate_model::index::{FilterIndex, MatchCache};
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::topic::index::{FilterIndex, MatchCache};
 use quorate_mqtt::codec::frame::{Split, split};
 use quorate_mqtt::codec::{PublishHead, decode, decode_connect, encode, write_properties};
 use quorate_mqtt::limits::Limits;

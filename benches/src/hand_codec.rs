@@ -1,9 +1,9 @@
 //! The least that a codec for routes can do: lengths and bytes, read in order.
 //! It knows one command only, and checks nothing but the filter itself.
 
-use quorate_model::command::{Batch, Command, Request};
 use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp};
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::topic::filter::TopicFilter;
 
 /// Time, then for each request its origin, sequence and filters. Other commands
 /// than `AddRoute` are left out.

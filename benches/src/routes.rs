@@ -1,13 +1,13 @@
 //! A cluster state that routes are fed into.
 
+use quorate_model::cluster::member::{Liveness, Member, Roles};
+use quorate_model::cluster::node_name::{NodeName, NodeNameError};
 use quorate_model::cluster::{ClusterName, ClusterNameError};
-use quorate_model::command::{Batch, Command, Request};
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Origin, Sequence, Timestamp};
-use quorate_model::member::{Liveness, Member, Roles};
-use quorate_model::node_name::{NodeName, NodeNameError};
+use quorate_model::protocol::wire;
 use quorate_model::state::ClusterState;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::wire;
+use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::topic::filter::TopicFilter;
 
 const NODE: NodeId = NodeId::new(1);
 const LIFE: Incarnation = Incarnation::new(1);

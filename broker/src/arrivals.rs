@@ -11,8 +11,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use quorate_model::ids::Revision;
 use quorate_model::retained::RetainedBound;
 use quorate_model::stable_hash::stable_hash;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::Passing;
 use quorate_mqtt::moment::Moment;
 

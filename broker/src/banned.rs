@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-use quorate_model::ban::BanSubject;
-use quorate_model::client_id::ClientId;
+use quorate_model::cluster::ban::BanSubject;
+use quorate_model::session::client_id::ClientId;
 
 #[derive(Debug, Default)]
 pub(crate) struct Banned {

@@ -5,9 +5,9 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_model::affinity::Affinity;
 use quorate_model::mutant::Planted;
 use quorate_model::retained::RetainedBound;
+use quorate_model::routing::affinity::Affinity;
 use quorate_mqtt::limits::Limits;
 
 use crate::carrier::Carrier;
@@ -19,7 +19,7 @@ pub struct BrokerConfig {
     pub limits: Limits,
     /// Of packets that have not come to their end, of all clients that are in together.
     /// Above it, who holds most is sent away.
-    pub max_unfinished_bytes: usize,
+    pub max_partial_packet_bytes: usize,
     /// With and without a connection. With so many, no client comes in that has none
     /// here and would leave one behind.
     pub max_sessions: usize,

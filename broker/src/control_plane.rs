@@ -1,10 +1,10 @@
 //! What the data plane wants of the cluster. Both roles of a node fulfil it.
 
-use quorate_model::command::Command;
 use quorate_model::ids::Revision;
-use quorate_model::reply::Reply;
-use quorate_model::shard::{Dealt, GroupWish, LogRead, Portion};
-use quorate_model::view::ClusterView;
+use quorate_model::message_log::{Dealt, GroupWish, LogRead, Portion};
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_model::state::view::ClusterView;
 use thiserror::Error;
 
 /// The way to what the cluster agreed on.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::topic::filter::TopicFilter;
 
 /// From here on inserting takes a tree, which needs half as much again: nodes that were
 /// filled in order are half empty.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_model::command::Command;
 use quorate_model::ids::{MessageNumber, SessionId, Timestamp};
 use quorate_model::session::{Position, Progress};
+use quorate_model::state::command::Command;
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{LogPlace, Ticket};

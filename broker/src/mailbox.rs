@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mio::Waker;
-use quorate_model::client_id::ClientId;
-use quorate_model::control::ClientReport;
 use quorate_model::ids::Epoch;
-use quorate_model::shard::{Dealt, Portion};
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::will::Will;
+use quorate_model::message_log::{Dealt, Portion};
+use quorate_model::protocol::control::ClientReport;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::{Message, SessionNumber};
 use quorate_mqtt::moment::Moment;
 use tokio::sync::mpsc;

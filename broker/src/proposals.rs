@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use foldhash::fast::RandomState;
-use quorate_model::client_id::ClientId;
-use quorate_model::command::Command;
-use quorate_model::command_size::command_bytes;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::reply::Reply;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
+use quorate_model::state::command_size::command_bytes;
+use quorate_model::state::reply::Reply;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::session::Ticket;
 use tokio::sync::mpsc;
@@ -353,7 +353,7 @@ impl Gathered {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::topic_filter::TopicFilter;
+    use quorate_model::topic::filter::TopicFilter;
 
     use super::*;
 

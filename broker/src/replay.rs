@@ -5,8 +5,8 @@ use std::num::NonZeroU32;
 
 use quorate_model::ids::Revision;
 use quorate_model::retained::{QoS, Retained};
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 
 use crate::arrivals::mark_of;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
-use quorate_model::client_id::ClientId;
 use quorate_model::ids::Epoch;
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::moment::Moment;
 use quorate_mqtt::session::Session;

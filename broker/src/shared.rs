@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use data_encoding::BASE64;
 use foldhash::fast::FixedState;
-use quorate_model::client_id::ClientId;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::mutant::Mutant;
-use quorate_model::reply::Reply;
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::reply::Reply;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::moment::Moment;
 use ring::rand::{SecureRandom, SystemRandom};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_model::member::Roles;
+use quorate_model::cluster::member::Roles;
 
 use crate::config::Config;
 use crate::cookie::{open_to_others, weakness};

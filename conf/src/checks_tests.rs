@@ -1,6 +1,6 @@
 use std::fs;
 
-use quorate_model::node_name::NodeName;
+use quorate_model::cluster::node_name::NodeName;
 
 use crate::{ConfigError, Discovery, Loaded, Sources, load};
 

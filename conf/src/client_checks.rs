@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_model::member::Roles;
+use quorate_model::cluster::member::Roles;
 
 use crate::byte_size::ByteSize;
 use crate::config::Config;
@@ -111,10 +111,10 @@ fn warn_of_queue(config: &Config, origins: &Origins) -> Option<Problem> {
 }
 
 fn warn_of_unfinished(config: &Config, origins: &Origins) -> Option<Problem> {
-    let unfinished = config.mqtt.max_unfinished_bytes;
+    let unfinished = config.mqtt.max_partial_packet_bytes;
     let what_happens = "a client is sent away for a large packet that comes slowly";
     warn_of_less_than_a_packet(
-        "mqtt.max_unfinished_bytes",
+        "mqtt.max_partial_packet_bytes",
         unfinished,
         what_happens,
         config,

@@ -6,8 +6,8 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use quorate_model::cluster::ClusterName;
-use quorate_model::member::Roles;
-use quorate_model::node_name::NodeName;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::timing::TimingProfile;
 
 use crate::byte_size::ByteSize;
@@ -106,8 +106,8 @@ pub struct SessionsConfig {
     /// Messages that are older go, too.
     pub max_message_age: Option<HumanDuration>,
     /// Of what waits for one client that is away, the oldest go as well. By count, and by size.
-    pub max_waiting_messages: Option<u32>,
-    pub max_waiting_bytes: Option<ByteSize>,
+    pub max_backlog_messages: Option<u32>,
+    pub max_backlog_bytes: Option<ByteSize>,
     /// With less room on the disk of a core, publishers of further ones are refused.
     pub min_free_disk: ByteSize,
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use quorate_model::node_name::{NodeName, NodeNameError};
+use quorate_model::cluster::node_name::{NodeName, NodeNameError};
 use thiserror::Error;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

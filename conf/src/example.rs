@@ -22,7 +22,7 @@ pub const fn example(kind: Kind) -> &'static str {
 mod tests {
     use std::fs;
 
-    use quorate_model::member::Roles;
+    use quorate_model::cluster::member::Roles;
 
     use super::*;
     use crate::schema::{self, Place, Shape};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use quorate_model::node_name::NodeName;
+use quorate_model::cluster::node_name::NodeName;
 use thiserror::Error;
 
 /// An IP address or a domain name, and a port. Unlike a `SocketAddr` it is

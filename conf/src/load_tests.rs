@@ -3,7 +3,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
-use quorate_model::member::Roles;
+use quorate_model::cluster::member::Roles;
 
 use crate::given::given;
 use crate::schema::{paths, variable};

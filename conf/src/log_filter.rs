@@ -78,7 +78,7 @@ mod tests {
             "info",
             "OFF",
             "info,quorate_core=debug",
-            "quorate_core::group=trace",
+            "quorate_core::raft::group=trace",
         ] {
             assert_eq!(LogFilter::new(text).unwrap().as_str(), text);
         }

@@ -11,7 +11,7 @@ pub struct MqttConfig {
     /// 268,435,460 bytes, which is what the protocol can count.
     pub max_packet_size: ByteSize,
     /// Of packets of this node's clients that have not come to their end.
-    pub max_unfinished_bytes: ByteSize,
+    pub max_partial_packet_bytes: ByteSize,
     /// Of one node, with and without a connection.
     pub max_sessions: u32,
     /// Messages with QoS 1 and 2 that are sent to a client and not

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use quorate_model::member::Roles;
+use quorate_model::cluster::member::Roles;
 use toml::Value;
 
 use crate::config::Config;
@@ -115,9 +115,9 @@ fn lines(config: &Config) -> Vec<Line> {
     lines.section("sessions");
     lines.text("max_log_bytes", config.sessions.max_log_bytes);
     lines.text_or_off("max_message_age", config.sessions.max_message_age);
-    let most = config.sessions.max_waiting_messages;
-    lines.number_or("max_waiting_messages", most, "off");
-    lines.text_or_off("max_waiting_bytes", config.sessions.max_waiting_bytes);
+    let most = config.sessions.max_backlog_messages;
+    lines.number_or("max_backlog_messages", most, "off");
+    lines.text_or_off("max_backlog_bytes", config.sessions.max_backlog_bytes);
     lines.text("min_free_disk", config.sessions.min_free_disk);
     lines.section("auth");
     lines.add("allow_anonymous", config.auth.allow_anonymous);
@@ -250,7 +250,7 @@ fn listener(lines: &mut Lines, listener: &ListenerConfig) {
 fn mqtt(lines: &mut Lines, mqtt: &MqttConfig) {
     lines.section("mqtt");
     lines.text("max_packet_size", mqtt.max_packet_size);
-    lines.text("max_unfinished_bytes", mqtt.max_unfinished_bytes);
+    lines.text("max_partial_packet_bytes", mqtt.max_partial_packet_bytes);
     lines.add("max_sessions", mqtt.max_sessions);
     lines.add("max_inflight", u32::from(mqtt.max_inflight));
     lines.add("receive_maximum", u32::from(mqtt.receive_maximum));

@@ -90,7 +90,7 @@ enabled = false  # --set listeners.tcp.default.enabled
 
 [mqtt]
 max_packet_size = "1MB"  # default
-max_unfinished_bytes = "1GB"  # default
+max_partial_packet_bytes = "1GB"  # default
 max_sessions = 1000000  # default
 max_inflight = 16  # FILE:9
 receive_maximum = 1024  # default
@@ -121,8 +121,8 @@ visibility_wait = "250ms"  # default
 [sessions]
 max_log_bytes = "4GB"  # default
 max_message_age = "off"  # default
-max_waiting_messages = "off"  # default
-max_waiting_bytes = "off"  # default
+max_backlog_messages = "off"  # default
+max_backlog_bytes = "off"  # default
 min_free_disk = "500MB"  # default
 
 [auth]

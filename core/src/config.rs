@@ -4,14 +4,14 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use openraft::SnapshotPolicy;
+use quorate_model::cluster::rules::AutocleanPolicy;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::limits::MAX_ENTRY_BYTES;
 use quorate_model::mutant::Planted;
-use quorate_model::rules::AutocleanPolicy;
 use quorate_model::timing::Timing;
 use quorate_raft_store::StoreConfig;
 
-use crate::intake::MAX_REQUEST_BYTES;
+use crate::raft::propose::leader_queue::MAX_REQUEST_BYTES;
 
 /// What a message adds around what it carries.
 const MESSAGE_OVERHEAD_BYTES: usize = 64 * 1024;

@@ -2,12 +2,12 @@
 //! openraft, without openraft.
 
 use quorate_model::ids::NodeId;
-use quorate_model::wire;
+use quorate_model::protocol::wire;
 
-use crate::snapshot_receiver::{SnapshotReceiver, check_cluster};
-use crate::types::{SnapshotMeta, Vote};
-use crate::wire::check;
-use crate::wire::message::{PeerRequest, PeerResponse, Refusal};
+use crate::raft::snapshot::receiver::{SnapshotReceiver, check_cluster};
+use crate::raft::types::{SnapshotMeta, Vote};
+use crate::raft::wire::check;
+use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
 const LIMIT: usize = 1 << 20;
 
@@ -66,7 +66,7 @@ mod tests {
     use std::path::PathBuf;
 
     use proptest::prelude::*;
-    use quorate_model::frame::{self, Format, HEADER_BYTES};
+    use quorate_model::protocol::frame::{self, Format, HEADER_BYTES};
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::ServerState;
-pub use quorate_model::control::Role;
 use quorate_model::ids::{NodeId, Revision};
+pub use quorate_model::protocol::control::Role;
 
 /// A momentary view. Indexes of log entries are revisions.
 #[derive(Debug, Clone, PartialEq, Eq)]

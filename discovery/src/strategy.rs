@@ -2,7 +2,7 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_model::node_name::NodeName;
+use quorate_model::cluster::node_name::NodeName;
 
 use crate::fault::Fault;
 

@@ -1,9 +1,9 @@
 //! Values for tests.
 
-use crate::candidate::Candidate;
+use crate::cluster::candidate::Candidate;
+use crate::cluster::member::{Liveness, Member, Roles};
+use crate::cluster::node_name::NodeName;
 use crate::ids::{Incarnation, NodeId};
-use crate::member::{Liveness, Member, Roles};
-use crate::node_name::NodeName;
 
 /// A core that is up in its first life, with the slot before its id.
 #[allow(clippy::unwrap_used)]

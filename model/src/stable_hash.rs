@@ -5,7 +5,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::client_id::ClientId;
+use crate::session::client_id::ClientId;
 
 /// XXH3-64. Not cryptographic.
 pub fn stable_hash(seed: u64, bytes: &[u8]) -> u64 {

@@ -1,6 +1,6 @@
 //! Protocol timeouts, injected into cores and replicants through their settings.
 //!
-//! Timeouts that decide replicated state, such as [`crate::control::JUDGED_WITHIN`], are constants
+//! Timeouts that decide replicated state, such as [`crate::protocol::control::JUDGED_WITHIN`], are constants
 //! instead: `apply` must not depend on local configuration.
 
 use std::time::Duration;

@@ -13,16 +13,16 @@ use quorate_admin::api::{
 use quorate_admin::{ClientControl, Reply, Span};
 use quorate_core::{SystemClock, WallClock};
 use quorate_model::RouteList;
-use quorate_model::ban::{Ban, BanSubject};
-use quorate_model::client_id::ClientId;
-use quorate_model::command::Command;
-use quorate_model::control::{
+use quorate_model::cluster::ban::{Ban, BanSubject};
+use quorate_model::ids::NodeId;
+use quorate_model::protocol::control::{
     ClientReport, ControlAnswer, ControlRequest, ServedClients, SessionReport,
 };
-use quorate_model::ids::NodeId;
-use quorate_model::reply::{Rejection, Reply as Decision};
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::{Rejection, Reply as Decision};
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 use quorate_wiring::Member;
 
 /// How long an operator waits for the cluster.
@@ -329,7 +329,7 @@ fn session_info(report: ClientReport) -> SessionInfo {
         address: report.address,
         user: report.user,
         protocol: report.protocol,
-        max_silence_s: report.max_silence_s,
+        keepalive_timeout_s: report.keepalive_timeout_s,
         expiry_s: report.expiry_s,
         subscriptions: report.subscriptions,
         queued: report.queued,

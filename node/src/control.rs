@@ -11,10 +11,10 @@ use quorate_admin::api::{
 use quorate_admin::{Check, ClientControl, Control, Metric, Reply};
 use quorate_conf::{Config, CoreAddress};
 use quorate_core::Role;
-use quorate_core::tier::{CoreNode, JoinOrder, Phase, Standing, Step};
+use quorate_core::{CoreNode, JoinOrder, Phase, Standing, Step};
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Timestamp, TokenId};
-use quorate_model::node_name::NodeName;
-use quorate_model::token::{Token, TokenRole};
 use quorate_wiring::Member;
 use tokio::time::Instant;
 

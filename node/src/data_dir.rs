@@ -13,9 +13,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use quorate_core::tier::DiskError;
-use quorate_model::frame::FrameError;
+use quorate_core::DiskError;
 use quorate_model::ids::NodeId;
+use quorate_model::protocol::frame::FrameError;
 use rustix::fs::Mode;
 
 /// The owner's alone.
@@ -233,9 +233,9 @@ fn error(operation: &'static str, place: &Path, cause: impl ToString) -> DiskErr
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use quorate_core::tier::{NodeIdentity, Standing};
+    use quorate_core::{NodeIdentity, Standing};
+    use quorate_model::cluster::node_name::NodeName;
     use quorate_model::ids::Incarnation;
-    use quorate_model::node_name::NodeName;
 
     use super::*;
 

@@ -10,14 +10,14 @@ use futures::future::BoxFuture;
 use quorate_admin::Check;
 use quorate_admin::api::{DiscoveryStatus, FoundPlace};
 use quorate_conf::{Config, CoreAddress, DnsRecord, PodAddress, ServerUrl};
-use quorate_core::tier::Surroundings;
-use quorate_core::tier::{DiskError, Encounter, Lookout, Phase, Sought};
+use quorate_core::Surroundings;
+use quorate_core::{DiskError, Encounter, Lookout, Phase, Sought};
 use quorate_discovery::{
     AddressType, Dns, DnsConfig, Etcd, EtcdConfig, Files, Fixed, K8s, K8sConfig, Mcast,
     McastConfig, Own, RecordType, Search, SearchStatus, Server, Strategy,
 };
+use quorate_model::cluster::member::Roles;
 use quorate_model::ids::ClusterId;
-use quorate_model::member::Roles;
 use quorate_transport::admission::MeetError;
 use quorate_transport::{CookieKey, VisitError};
 use quorate_wiring::Member;

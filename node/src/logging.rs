@@ -86,7 +86,7 @@ mod tests {
         for level in [
             "info",
             "OFF",
-            "warn,quorate_core::group=trace",
+            "warn,quorate_core::raft::group=trace",
             "quorate-x=debug",
         ] {
             assert!(EnvFilter::try_new(directives_of(level)).is_ok(), "{level}");

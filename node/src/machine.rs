@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 #[cfg(debug_assertions)]
-use quorate_core::tier::FaultPoint;
-use quorate_core::tier::{DiskError, NodeIdentity, Surroundings};
+use quorate_core::FaultPoint;
+use quorate_core::{DiskError, NodeIdentity, Surroundings};
 use quorate_core::{IoMode, SystemClock, WallClock};
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_raft_store::{Engine, SegmentEngine, SledEngine, StoreError, Tree};

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use quorate_admin::Metric;
 use quorate_broker::Metrics as BrokerMetrics;
-use quorate_core::tier::CoreNode;
+use quorate_core::CoreNode;
 use quorate_core::{CoreMetrics, Role};
 use quorate_model::ids::{MessageNumber, Revision};
-use quorate_model::shard::FullDisk;
-use quorate_model::view::ClusterView;
+use quorate_model::message_log::FullDisk;
+use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Replicant, Standing};
 
 /// Of what this node has: without a core or a broker, their metrics are not there.
@@ -20,14 +20,14 @@ pub(crate) fn of_node(node: &CoreNode, broker: Option<&BrokerMetrics>) -> Vec<Me
         core.read_stale(|state| {
             metrics.extend(of_view(state.view()));
             metrics.push(Metric::new(
-                "quorate_kept_sessions",
+                "quorate_persistent_sessions",
                 "Sessions of the cluster that outlive their connections.",
                 state.session_count() as u64,
             ));
         });
         metrics.extend(of_log(&node.held_messages()));
         metrics.push(Metric::new(
-            "quorate_log_dropped_total",
+            "quorate_message_log_dropped_total",
             "Messages that this core, while it led, has had sessions lose: too much waited for \
              clients that were away.",
             node.dropped_messages(),
@@ -46,7 +46,7 @@ pub(crate) fn of_replicant(node: &Replicant, broker: Option<&BrokerMetrics>) -> 
         build_info(),
         refusals(node.refusals()),
         Metric::new(
-            "quorate_replicant_is_ready",
+            "quorate_replicant_ready",
             "Whether this node may serve clients: 0 or 1.",
             u64::from(is_ready),
         ),
@@ -56,7 +56,7 @@ pub(crate) fn of_replicant(node: &Replicant, broker: Option<&BrokerMetrics>) -> 
             node.report().applied,
         ),
         Metric::new(
-            "quorate_replicant_lag",
+            "quorate_replicant_lag_entries",
             "Entries that this node is behind the core that it follows.",
             node.lag(),
         ),
@@ -66,7 +66,7 @@ pub(crate) fn of_replicant(node: &Replicant, broker: Option<&BrokerMetrics>) -> 
             node.snapshots(),
         ),
         Metric::new(
-            "quorate_replicant_misfits_total",
+            "quorate_replicant_divergences_total",
             "How often this node had something else than its core, and began anew.",
             node.misfits(),
         ),
@@ -75,7 +75,7 @@ pub(crate) fn of_replicant(node: &Replicant, broker: Option<&BrokerMetrics>) -> 
     node.view(|view| {
         let cores = view.members().filter(|member| member.roles.is_core());
         metrics.push(Metric::labelled(
-            "quorate_replicant_follows",
+            "quorate_replicant_upstream",
             "Whether this node follows that core: 0 or 1.",
             "core",
             cores.map(|core| (core.name.to_string(), u64::from(followed == Some(core.id)))),
@@ -98,7 +98,7 @@ fn build_info() -> Metric {
 
 fn refusals(count: u64) -> Metric {
     Metric::new(
-        "quorate_refused_nodes_total",
+        "quorate_peer_rejections_total",
         "Connections and requests of other nodes that were refused.",
         count,
     )
@@ -125,7 +125,7 @@ fn of_core(core: &CoreMetrics) -> [Metric; 8] {
             core.voters.len() as u64,
         ),
         Metric::new(
-            "quorate_raft_log_revision",
+            "quorate_raft_last_log_revision",
             "The last entry that this core has written.",
             core.last_log.map_or(0, Revision::get),
         ),
@@ -135,7 +135,7 @@ fn of_core(core: &CoreMetrics) -> [Metric; 8] {
             core.applied.map_or(0, Revision::get),
         ),
         Metric::new(
-            "quorate_raft_proposals_waiting",
+            "quorate_raft_proposals_pending",
             "Commands of this node that no entry has yet.",
             proposals.waiting_commands,
         ),
@@ -154,13 +154,13 @@ fn of_log(held: &[(Range<MessageNumber>, u64)]) -> [Metric; 2] {
     };
     [
         Metric::labelled(
-            "quorate_log_messages",
+            "quorate_message_log_messages",
             "Messages that this core keeps for sessions that are not past them.",
             "shard",
             by_shard(|(held, _)| held.end.get() - held.start.get()),
         ),
         Metric::labelled(
-            "quorate_log_bytes",
+            "quorate_message_log_size_bytes",
             "What they take on this core's disk, about.",
             "shard",
             by_shard(|(_, bytes)| *bytes),
@@ -171,7 +171,7 @@ fn of_log(held: &[(Range<MessageNumber>, u64)]) -> [Metric; 2] {
 fn of_view(view: &ClusterView) -> [Metric; 4] {
     [
         Metric::new(
-            "quorate_log_is_refusing",
+            "quorate_message_log_disk_full",
             "Whether messages for persistent sessions are refused: some core's disk is nearly full.",
             u64::from(FullDisk::is_any(view)),
         ),
@@ -233,7 +233,7 @@ fn of_broker(broker: &BrokerMetrics) -> [Metric; 14] {
             ],
         ),
         Metric::new(
-            "quorate_messages_not_retained_total",
+            "quorate_messages_retain_failed_total",
             "Messages that were handed out and could not be kept for later subscribers.",
             total(&broker.not_retained),
         ),
@@ -243,27 +243,27 @@ fn of_broker(broker: &BrokerMetrics) -> [Metric; 14] {
             total(&broker.forwarded),
         ),
         Metric::new(
-            "quorate_messages_received_total",
+            "quorate_peer_messages_received_total",
             "Messages that came from other nodes.",
             total(&broker.received),
         ),
         Metric::new(
-            "quorate_messages_not_forwarded_total",
+            "quorate_messages_forward_dropped_total",
             "Messages of QoS 0 that were dropped, because too much waited for a node already.",
             total(&broker.not_forwarded),
         ),
         Metric::new(
-            "quorate_detours",
+            "quorate_relayed_peers",
             "Other nodes that are reached only by way of a core.",
             now(&broker.detours),
         ),
         Metric::new(
-            "quorate_answered_early_total",
+            "quorate_visibility_timeouts_total",
             "Times that clients were answered before all nodes knew what they may rely on.",
             total(&broker.answered_early),
         ),
         Metric::new(
-            "quorate_refused_frames_total",
+            "quorate_peer_invalid_frames_total",
             "What other nodes sent against the rules.",
             total(&broker.refused_frames),
         ),

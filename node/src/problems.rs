@@ -1,11 +1,11 @@
 //! What went wrong, in the words and with the exit code that users get.
 
 use quorate_admin::api::{Code, Problem};
-use quorate_core::tier::{InitError, JoinError, LeaveError, NodeError, QueryError, WorkError};
+use quorate_core::{InitError, JoinError, LeaveError, NodeError, QueryError, WorkError};
 use quorate_core::{ProposeError, StartError};
 use quorate_model::cluster::ClusterName;
-use quorate_model::reply::Rejection;
-use quorate_model::rules::{JoinRefusal, LeaveRefusal};
+use quorate_model::cluster::rules::{JoinRefusal, LeaveRefusal};
+use quorate_model::state::reply::Rejection;
 use quorate_raft_store::{RECOVERY_ADVICE, StoreError};
 use quorate_replicant::ReplicantError;
 use quorate_transport::admission::{AdmissionRefusal, AskError};

@@ -10,7 +10,7 @@ use quorate_admin::api::{
 };
 use quorate_admin::{Check, ClientControl, Control, Metric, Reply};
 use quorate_conf::Config;
-use quorate_core::tier::Sought;
+use quorate_core::Sought;
 use quorate_replicant::{EnterError, Replicant, Standing};
 use quorate_wiring::Member;
 use tokio::time::Instant;

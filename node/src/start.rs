@@ -9,10 +9,10 @@ use quorate_admin::api::{Code, Problem};
 use quorate_admin::{AdminSocket, Control, serve_tcp, serve_unix};
 use quorate_broker::{Neighbours, Tenure};
 use quorate_conf::{ByteSize, Config, HumanDuration, Isolation, Loaded};
-use quorate_core::tier::{Beginning, CoreNode, NodeError, NodeSettings, Surroundings};
+use quorate_core::{Beginning, CoreNode, NodeError, NodeSettings, Surroundings};
 use quorate_core::{CoreConfig, MostWaiting, SystemClock};
-use quorate_model::member::Roles;
-use quorate_model::rules::AutocleanPolicy;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::rules::AutocleanPolicy;
 use quorate_replicant::{Replicant, ReplicantSettings};
 use quorate_transport::{
     CookieKey, Credentials, Environment, PROTOCOLS, ProtocolRange, TokenError, TransportConfig,
@@ -230,8 +230,8 @@ fn core_settings(config: &Config, parts: Parts) -> NodeSettings {
     let max_log_bytes = config.sessions.max_log_bytes.bytes();
     let max_message_age = config.sessions.max_message_age.map(HumanDuration::get);
     let most_waiting = MostWaiting {
-        messages: config.sessions.max_waiting_messages.map(u64::from),
-        bytes: config.sessions.max_waiting_bytes.map(ByteSize::bytes),
+        messages: config.sessions.max_backlog_messages.map(u64::from),
+        bytes: config.sessions.max_backlog_bytes.map(ByteSize::bytes),
     };
     let min_free_disk = config.sessions.min_free_disk.bytes();
     let millis = |time: HumanDuration| time.get().as_millis() as u64;

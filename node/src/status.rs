@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use quorate_admin::api::{ClusterStatus, HistoryEvent, NodeState, NodeStatus, Quorum, ThisNode};
 use quorate_conf::Config;
 use quorate_core::Role;
-use quorate_core::tier::{NodeReport, Phase, TierStatus};
+use quorate_core::{NodeReport, Phase, TierStatus};
 use quorate_model::cluster::Cluster;
-use quorate_model::event::{Event, EventKind};
+use quorate_model::cluster::event::{Event, EventKind};
+use quorate_model::cluster::member::{Member, Roles};
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::member::{Member, Roles};
-use quorate_model::node_name::NodeName;
 use quorate_replicant::Standing;
 
 pub(crate) fn of_tier(tier: &TierStatus, this_node: ThisNode) -> ClusterStatus {

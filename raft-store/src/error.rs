@@ -1,7 +1,7 @@
 use std::fmt::Display;
 
 use openraft::{AnyError, StorageError, StorageIOError};
-use quorate_model::frame::FrameError;
+use quorate_model::protocol::frame::FrameError;
 
 /// What an operator can safely do about a core whose store is unusable. The order matters:
 /// `force-leave` succeeds only if the other cores can carry on without this one.

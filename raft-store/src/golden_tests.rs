@@ -11,7 +11,7 @@ use openraft::{
     CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, Membership, SnapshotMeta,
     StoredMembership, Vote,
 };
-use quorate_model::frame;
+use quorate_model::protocol::frame;
 
 use crate::record::{SnapshotRecord, StoreRecord};
 use crate::segments::frame::{BLOCK_BYTES, Frame, FrameHead, SegmentHead, Stored, stored};

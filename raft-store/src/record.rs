@@ -10,8 +10,8 @@ use openraft::{
     CommittedLeaderId, EmptyNode, Entry, EntryPayload, LeaderId, LogId, Membership, SnapshotMeta,
     StoredMembership, Vote,
 };
-use quorate_model::frame;
-use quorate_model::frame::{Format, FrameError};
+use quorate_model::protocol::frame;
+use quorate_model::protocol::frame::{Format, FrameError};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::{Payload, StoreTypes};

@@ -2,8 +2,8 @@
 //! a refusal leaves everything as it was.
 
 use openraft::{LogId, Vote};
-use quorate_model::frame;
-use quorate_model::frame::{Format, FrameError};
+use quorate_model::protocol::frame;
+use quorate_model::protocol::frame::{Format, FrameError};
 
 use crate::record::{SnapshotRecord, StoreRecord};
 use crate::{Engine, StoreError, StoreTypes, Tree, Write, batches, keys, log_reader, record};

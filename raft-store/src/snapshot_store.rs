@@ -3,7 +3,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 use openraft::{EmptyNode, Snapshot, SnapshotMeta};
-use quorate_model::frame;
+use quorate_model::protocol::frame;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::job::{Job, Sweep};

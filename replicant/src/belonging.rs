@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_model::control::{ControlAnswer, ControlRefusal, ControlRequest};
-use quorate_model::member::Roles;
+use quorate_model::cluster::member::Roles;
+use quorate_model::protocol::control::{ControlAnswer, ControlRefusal, ControlRequest};
 use quorate_transport::{
     Caller, Credentials, FlowReceiver, Hello, KnownPeer, Parts, Refusal, Serve, Service, Transport,
     TransportError, hand_over,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_model::control::{Certified, ControlAnswer, ControlRequest, Held};
+use quorate_model::protocol::control::{Certified, ControlAnswer, ControlRequest, Held};
 use quorate_transport::admission::StoredCredentials;
 use quorate_transport::{Service, Transport};
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_model::authority::SecretKey;
-use quorate_model::candidate::Candidate;
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::authority::SecretKey;
+use quorate_model::cluster::candidate::Candidate;
+use quorate_model::cluster::member::Roles;
 use quorate_model::ids::NodeId;
-use quorate_model::member::Roles;
 use quorate_transport::admission::{
     AdmissionRefusal, Applicant, AskError, Asking, MeetError, MeetingRefusal, Seeker, places,
 };

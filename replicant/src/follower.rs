@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quorate_model::feed::{FeedAnswer, FeedRequest, Follow, StartOver, Steps};
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::protocol::feed::{FeedAnswer, FeedRequest, Follow, StartOver, Steps};
 use quorate_model::state::RestoringView;
 use quorate_transport::{Backoff, Service, Transport};
 use tokio::time::Instant;

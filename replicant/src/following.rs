@@ -1,12 +1,12 @@
 //! The view of a replicant, and how it grows. Pure.
 
-use quorate_model::ban::BanSubject;
-use quorate_model::change::Change;
-use quorate_model::feed::{self, Steps};
-use quorate_model::frame::FrameError;
+use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::{Digest, NodeId, Revision};
+use quorate_model::protocol::feed::{self, Steps};
+use quorate_model::protocol::frame::FrameError;
 use quorate_model::state::RestoredView;
-use quorate_model::view::ClusterView;
+use quorate_model::state::change::Change;
+use quorate_model::state::view::ClusterView;
 
 #[derive(Debug)]
 pub(crate) struct Following {

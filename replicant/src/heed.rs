@@ -1,9 +1,9 @@
 //! Who acts on what the cluster decides.
 
 use futures::future::BoxFuture;
-use quorate_model::ban::BanSubject;
-use quorate_model::notice::Notice;
-use quorate_model::view::ClusterView;
+use quorate_model::cluster::ban::BanSubject;
+use quorate_model::state::notice::Notice;
+use quorate_model::state::view::ClusterView;
 
 pub trait Heed: Send + Sync + 'static {
     /// Members have changed. Nobody else can look at the view meanwhile: it must be quick.

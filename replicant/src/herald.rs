@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_model::command::Command;
 use quorate_model::ids::Incarnation;
-use quorate_model::reply::{Rejection, Reply, RequestRejection};
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::{Rejection, Reply, RequestRejection};
 use quorate_transport::{Backoff, Transport};
 
 use crate::inner::{Inner, locked};

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use quorate_model::authority::SecretKey;
 use quorate_model::cluster::ClusterName;
-use quorate_model::frame::{self, Format, FrameError};
+use quorate_model::cluster::authority::SecretKey;
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
-use quorate_model::node_name::NodeName;
+use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_transport::admission::{PeerHint, StoredCredentials};
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use quorate_model::control::{NodeReport, Role};
-use quorate_model::feed::{Steps, VIEW_EVENTS};
 use quorate_model::ids::{NodeId, Origin, Revision};
-use quorate_model::view::ClusterView;
+use quorate_model::protocol::control::{NodeReport, Role};
+use quorate_model::protocol::feed::{Steps, VIEW_EVENTS};
+use quorate_model::state::view::ClusterView;
 use quorate_transport::admission::PeerHint;
 use quorate_transport::{PeerDirectory, Refusals, Transport};
 use tokio::sync::watch;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_model::command::{Command, Request};
-use quorate_model::feed::FeedRefusal;
-use quorate_model::reply::Replies;
-use quorate_model::shard::{Dealt, GroupWish, LogAnswer, LogRead, LogRequest, Portion, Take};
-use quorate_model::wire;
+use quorate_model::message_log::{Dealt, GroupWish, LogAnswer, LogRead, LogRequest, Portion, Take};
+use quorate_model::protocol::feed::FeedRefusal;
+use quorate_model::protocol::wire;
+use quorate_model::state::command::{Command, Request};
+use quorate_model::state::reply::Replies;
 use quorate_transport::Service;
 
 use crate::inner::{Inner, locked};

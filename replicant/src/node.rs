@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use quorate_model::cluster::ClusterName;
-use quorate_model::command::Command;
-use quorate_model::control::{ControlAnswer, ControlRequest, NodeReport};
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
-use quorate_model::node_name::NodeName;
+use quorate_model::protocol::control::{ControlAnswer, ControlRequest, NodeReport};
+use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
-use quorate_model::view::ClusterView;
 use quorate_transport::{
     CookieKey, Courier, Credentials, Environment, JoinToken, Service, Transport, TransportConfig,
 };

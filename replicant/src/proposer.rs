@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_model::command::{Command, Request};
-use quorate_model::feed::{FeedAnswer, FeedRefusal, FeedRequest};
 use quorate_model::ids::{Origin, Revision, Sequence};
-use quorate_model::reply::{Replies, Reply, RequestRejection};
-use quorate_model::wire;
+use quorate_model::protocol::feed::{FeedAnswer, FeedRefusal, FeedRequest};
+use quorate_model::protocol::wire;
+use quorate_model::state::command::{Command, Request};
+use quorate_model::state::reply::{Replies, Reply, RequestRejection};
 use quorate_transport::{Backoff, Service};
 
 use crate::inner::Inner;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{IdleTimeout, MtuDiscoveryConfig, VarInt};
-use quorate_model::node_name::NodeName;
+use quorate_model::cluster::node_name::NodeName;
 
-use crate::hello::{PROTOCOLS, ProtocolRange};
+use crate::connection::hello::{PROTOCOLS, ProtocolRange};
 
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 /// All streams of a connection together.

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use futures::future::join_all;
 use quorate_core::{Core, CoreConfig, IoMode, Link, MemoryNetwork, NoObserver, SystemClock};
 use quorate_model::cluster::ClusterName;
-use quorate_model::command::Command;
+use quorate_model::cluster::member::{Liveness, Member, Roles};
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
-use quorate_model::member::{Liveness, Member, Roles};
-use quorate_model::node_name::NodeName;
-use quorate_model::reply::Reply;
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_raft_store::SledEngine;
 
 pub(crate) type BenchCore = Core;

@@ -9,9 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::client_id::ClientId;
 use quorate_model::ids::{MessageNumber, Revision};
-use quorate_model::shard::{LogRead, Portion};
+use quorate_model::message_log::{LogRead, Portion};
+use quorate_model::session::client_id::ClientId;
 
 /// A read admits no further session once its client IDs add up to this size.
 const MAX_CLIENT_ID_BYTES: usize = 256 * 1024;

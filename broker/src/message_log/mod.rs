@@ -14,9 +14,9 @@ pub(crate) use catch_up::{CatchUpQueue, Cursor};
 pub(crate) use echoes::Echoes;
 pub(crate) use pull::{Members, Pull};
 use quorate_model::ids::MessageNumber;
+pub(crate) use quorate_model::message_log::Content;
+use quorate_model::message_log::LogLayout;
 use quorate_model::session::Position;
-pub(crate) use quorate_model::shard::Content;
-use quorate_model::shard::LogLayout;
 pub(crate) use tail::{Answered, Question, Round, Tail};
 pub(crate) use writer::{LogWaiter, LogWaiters, LogWriter};
 

@@ -9,10 +9,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_model::affinity::Affinity;
 use quorate_model::ids::{MessageNumber, Revision};
-use quorate_model::shard::{Dealt, GroupWish};
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::message_log::{Dealt, GroupWish};
+use quorate_model::routing::affinity::Affinity;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::session::{Ledger, Loan};
 
 /// How many a node has at a time.
@@ -197,7 +197,7 @@ impl Pull {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::shard::Portion;
+    use quorate_model::message_log::Portion;
 
     use super::*;
 

@@ -12,7 +12,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_model::ids::{MessageNumber, Revision};
-use quorate_model::shard::{LogRead, Portion};
+use quorate_model::message_log::{LogRead, Portion};
 
 /// Who is no further behind may read along.
 const NEAR: u64 = 1_024;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_model::reply::Reply;
-use quorate_model::shard::{Dealt, GroupWish, LogRead, Portion};
+use quorate_model::message_log::{Dealt, GroupWish, LogRead, Portion};
+use quorate_model::state::reply::Reply;
 
 use super::{Answered, LogWaiter, LogWaiters, Question};
 use crate::control_plane::{Decided, Unavailable};

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quorate_model::command::Command;
 use quorate_model::ids::{Epoch, Revision, SessionId};
-use quorate_model::shard::{KeptMessage, MessageWriter, PublishId};
+use quorate_model::message_log::{KeptMessage, MessageWriter, PublishId};
+use quorate_model::state::command::Command;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::session::Ticket;
 
@@ -177,7 +177,7 @@ impl LogBatch {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use quorate_model::shard::UnreleasedId;
+    use quorate_model::message_log::UnreleasedId;
 
     use super::*;
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_model::ban::BanSubject;
-use quorate_model::client_id::ClientId;
-use quorate_model::control::ClientReport;
+use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
-use quorate_model::notice::Notice;
-use quorate_model::view::ClusterView;
+use quorate_model::protocol::control::ClientReport;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::notice::Notice;
+use quorate_model::state::view::ClusterView;
 use quorate_transport::{Courier, FlowReceiver, Transport, Way};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_model::control::ControlRequest;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::mutant::Mutant;
+use quorate_model::protocol::control::ControlRequest;
 use quorate_transport::{Backoff, FlowReceiver, FlowSender, Service, Transport};
 
 use super::batch::Frame;

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::decode;
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::packet::Packet;

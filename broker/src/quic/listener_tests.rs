@@ -2,11 +2,11 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use mio::{Poll, Token, Waker};
-use quorate_model::command::Command;
 use quorate_model::ids::Revision;
 use quorate_model::mutant::Planted;
 use quorate_model::retained::RetainedBound;
-use quorate_model::view::ClusterView;
+use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
 use quorate_mqtt::limits::Limits;
 
 use super::*;
@@ -50,7 +50,7 @@ fn shared() -> Arc<Shared> {
         listeners: vec![listener.clone()],
         authentication: AuthenticationConfig::default(),
         limits: Limits::default(),
-        max_unfinished_bytes: 1 << 20,
+        max_partial_packet_bytes: 1 << 20,
         max_sessions: 100,
         retained_bound: RetainedBound::NONE,
         shared_strategy: SharedStrategy::RoundRobin,

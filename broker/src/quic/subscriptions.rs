@@ -2,8 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use quorate_model::index::FilterIndex;
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::index::FilterIndex;
 
 use super::demux::StreamKey;
 

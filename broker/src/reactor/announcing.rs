@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use quorate_model::client_id::ClientId;
-use quorate_model::command::Command;
 use quorate_model::ids::Epoch;
-use quorate_model::reply::{Rejection, Reply};
 use quorate_model::session::Entrance;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::will::Will;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::{Rejection, Reply};
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Farewell, Input};

@@ -3,9 +3,9 @@
 
 use std::mem;
 
-use quorate_model::client_id::ClientId;
 use quorate_model::ids::Epoch;
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::codec::decode;
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::packet::Packet;

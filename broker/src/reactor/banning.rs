@@ -1,8 +1,8 @@
 //! Who may not connect, or stay.
 
-use quorate_model::ban::BanSubject;
-use quorate_model::client_id::ClientId;
+use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::Epoch;
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Farewell, Input};
 

@@ -3,13 +3,13 @@
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 
-use quorate_model::client_id::ClientId;
-use quorate_model::command::Command;
 use quorate_model::ids::Epoch;
 use quorate_model::mutant::Mutant;
-use quorate_model::reply::{Rejection, Reply};
 use quorate_model::session::Entrance;
-use quorate_model::will::Will;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::{Rejection, Reply};
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Farewell, Input, Opening, Outbox, Session};

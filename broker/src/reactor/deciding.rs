@@ -1,7 +1,7 @@
 //! What the cluster decided.
 
 use quorate_model::ids::Revision;
-use quorate_model::reply::Reply;
+use quorate_model::state::reply::Reply;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, Input};
 use tokio::sync::mpsc;

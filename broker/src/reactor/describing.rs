@@ -1,7 +1,7 @@
 //! What operators are told of a client.
 
-use quorate_model::client_id::ClientId;
-use quorate_model::control::ClientReport;
+use quorate_model::protocol::control::ClientReport;
+use quorate_model::session::client_id::ClientId;
 
 use super::Reactor;
 
@@ -21,7 +21,7 @@ impl Reactor {
             address: connection.map(|connection| connection.peer.to_string()),
             user: entry.user.as_deref().map(str::to_owned),
             protocol: session.terms().version.to_string(),
-            max_silence_s: session.terms().keep_alive_ms / 1_000,
+            keepalive_timeout_s: session.terms().keep_alive_ms / 1_000,
             expiry_s: session.session_expiry_s(),
             subscriptions: entry.filters.len() as u64,
             queued: session.queued_messages() as u64,

@@ -2,15 +2,15 @@
 
 use std::num::NonZeroU32;
 
-use quorate_model::client_id::ClientId;
-use quorate_model::command::Command;
 use quorate_model::ids::Epoch;
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will;
 use quorate_model::session::{
     Entrance, LEAVE_MS, SessionWish, Subscription, SubscriptionTerms, SubscriptionWish,
 };
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::will::Will;
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use quorate_model::Target;
-use quorate_model::affinity::RoutingKey;
-use quorate_model::command::Command;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::index::MatchCache;
+use quorate_model::message_log::FullDisk;
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::QoS;
-use quorate_model::shard::FullDisk;
+use quorate_model::routing::affinity::RoutingKey;
 use quorate_model::stable_hash::ClientMark;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::index::MatchCache;
+use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::Passing;
 use quorate_mqtt::session::GroupNumber;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_model::retained::QoS;
-use quorate_model::topic_name::TopicName;
+use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::{Passing, Traits};
 
 use super::Reactor;

@@ -1,10 +1,10 @@
 //! What the cluster is told of how far sessions are in the message log, so that they can go on at
 //! another node.
 
-use quorate_model::command::Command;
 use quorate_model::mutant::Mutant;
-use quorate_model::reply::Reply;
 use quorate_model::session::{Position, Progress};
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;

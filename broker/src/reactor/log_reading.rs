@@ -8,9 +8,9 @@
 
 use std::sync::Arc;
 
-use quorate_model::client_id::ClientId;
 use quorate_model::ids::{MessageNumber, Timestamp};
-use quorate_model::shard::{Found, Portion};
+use quorate_model::message_log::{Found, Portion};
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::message::{Passing, SessionNumber, Traits};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::session::{Delivered, LogPlace};

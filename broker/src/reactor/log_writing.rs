@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_model::ids::Revision;
+use quorate_model::message_log::{KeptMessage, PublishId, UnreleasedId};
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::QoS;
-use quorate_model::shard::{KeptMessage, PublishId, UnreleasedId};
 use quorate_model::stable_hash::ClientMark;
 use quorate_mqtt::message::{Message, Passing};
 use quorate_mqtt::packet_id::PacketId;

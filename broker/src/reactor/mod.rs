@@ -69,9 +69,9 @@ pub(crate) use log_writing::LogTurn;
 use mio::{Events, Poll, Token};
 use nowhere::Nowhere;
 use pending::{PendingSubscribes, PendingUnsubscribe, RepeatedRequests};
-use quorate_model::client_id::ClientId;
-use quorate_model::command::Command;
 use quorate_model::ids::Epoch;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::moment::Moment;
 use quorate_mqtt::session::{Context, Input, Output as SessionOutput};
@@ -207,7 +207,7 @@ impl Reactor {
             sessions: SessionTable::new(shared.config.hash_seed),
             unfinished_guests: Unfinished::new(GUESTS_LIMIT_BYTES, Arc::clone(&shared.guest_bytes)),
             unfinished_clients: Unfinished::new(
-                shared.config.max_unfinished_bytes,
+                shared.config.max_partial_packet_bytes,
                 Arc::clone(&shared.client_bytes),
             ),
             shared,

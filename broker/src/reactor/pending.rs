@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use foldhash::fast::RandomState;
 use quorate_model::ids::Revision;
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 use quorate_mqtt::packet_id::PacketId;

@@ -3,11 +3,11 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use quorate_model::command::Command;
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::{self, QoS};
 use quorate_model::stable_hash::ClientMark;
-use quorate_model::topic_name::TopicName;
+use quorate_model::state::command::Command;
+use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::message::{Passing, SessionNumber, Traits};
 use quorate_mqtt::moment::Moment;

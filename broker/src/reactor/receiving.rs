@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use quorate_model::ids::NodeId;
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::QoS;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::view::ClusterView;
+use quorate_model::state::view::ClusterView;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::frame::MAX_VARIABLE_INTEGER;
 use quorate_mqtt::message::Passing;
 

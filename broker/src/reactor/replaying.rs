@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use quorate_model::ids::Timestamp;
 use quorate_model::retained::Retained;
-use quorate_model::retained_scan::RetainedLook;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::retained::scan::RetainedLook;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::{Passing, Traits};
 use quorate_mqtt::moment::Moment;
 use quorate_mqtt::session::{Delivery, Input};

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_model::command::Command;
 use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
 use quorate_model::state::EXPIRED_KEPT_MS;
+use quorate_model::state::command::Command;
 use quorate_mqtt::reason::ReasonCode;
 
 use super::Reactor;

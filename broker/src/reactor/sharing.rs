@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::Dealt;
 use quorate_model::retained::QoS;
-use quorate_model::shard::Dealt;
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::Passing;
 use quorate_mqtt::moment::Moment;
 use quorate_mqtt::session::{Delivered, DropReason, GroupNumber, Loan};

@@ -2,11 +2,11 @@
 
 use std::num::NonZeroU32;
 
-use quorate_model::command::Command;
 use quorate_model::ids::Revision;
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::QoS;
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::moment::Moment;
 use quorate_mqtt::packet::{Diagnostics, FilterRequest, Packet, ReasonCodes, SubAck, Subscribe};
 use quorate_mqtt::reason::ReasonCode;

@@ -1,7 +1,7 @@
 //! UNSUBSCRIBE.
 
-use quorate_model::command::Command;
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::packet::{Diagnostics, Packet, UnsubAck, Unsubscribe};
 use quorate_mqtt::reason::ReasonCode;

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use quorate_model::client_id::ClientId;
-use quorate_model::command::Command;
 use quorate_model::ids::Epoch;
 use quorate_model::mutant::Mutant;
-use quorate_model::reply::Reply;
-use quorate_model::will::Will as KeptWill;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will as KeptWill;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
 use quorate_mqtt::message::{Message, Passing, SessionNumber};
 use quorate_mqtt::session::Will;
 

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
-use quorate_model::affinity::RoutingKey;
+use quorate_model::routing::affinity::RoutingKey;
 use quorate_model::stable_hash::ClientMark;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::session::GroupNumber;

@@ -2,9 +2,9 @@
 
 use std::num::NonZeroU32;
 
-use quorate_model::client_id::ClientId;
 use quorate_model::ids::{Epoch, Revision};
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::Traits;
 use quorate_mqtt::moment::Moment;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_broker::{Broker, ControlPlane, Decided, Done, Patience};
-use quorate_model::command::Command;
 use quorate_model::ids::Revision;
-use quorate_model::view::ClusterView;
+use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 

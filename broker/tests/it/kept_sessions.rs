@@ -1,8 +1,8 @@
 //! Sessions that the cluster keeps: what it is told of them.
 
 use quorate_model::ids::NodeId;
+use quorate_model::message_log::FullDisk;
 use quorate_model::retained::QoS;
-use quorate_model::shard::FullDisk;
 use quorate_mqtt::packet::{Acknowledgement, Connect, Packet};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;

@@ -4,11 +4,11 @@
 use std::sync::atomic::Ordering;
 
 use quorate_broker::ControlPlane;
-use quorate_model::ban::{Ban, BanSubject};
-use quorate_model::client_id::ClientId;
-use quorate_model::command::Command;
+use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::ids::Timestamp;
 use quorate_model::retained::{QoS, RetainedBound};
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::limits::MAX_CORES;
-use quorate_model::node_name::NodeName;
 use quorate_model::timing::TimingProfile;
 
 use super::Reader;

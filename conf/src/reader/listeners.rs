@@ -1,7 +1,7 @@
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-use quorate_model::member::Roles;
+use quorate_model::cluster::member::Roles;
 
 use super::Reader;
 use super::text::{

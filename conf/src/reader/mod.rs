@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::str::FromStr;
 
-use quorate_model::member::Roles;
-use quorate_model::node_name::NodeName;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
 use text::{
     count, duration, file_path, said, size, socket_address, switch, unknown_value, unless_off, word,
 };
@@ -102,16 +102,16 @@ impl<'a> Reader<'a> {
         let max_log_bytes = self.required("sessions.max_log_bytes", max_log_bytes);
         let max_message_age = self.required("sessions.max_message_age", unless_off(duration));
         let any = 1..=u32::MAX;
-        let max_waiting_messages =
-            self.required("sessions.max_waiting_messages", unless_off(count(any)));
-        let max_waiting_bytes = unless_off(size(1..=u64::MAX));
-        let max_waiting_bytes = self.required("sessions.max_waiting_bytes", max_waiting_bytes);
+        let max_backlog_messages =
+            self.required("sessions.max_backlog_messages", unless_off(count(any)));
+        let max_backlog_bytes = unless_off(size(1..=u64::MAX));
+        let max_backlog_bytes = self.required("sessions.max_backlog_bytes", max_backlog_bytes);
         let min_free_disk = self.required("sessions.min_free_disk", size(0..=u64::MAX));
         Some(SessionsConfig {
             max_log_bytes: max_log_bytes?,
             max_message_age: max_message_age?,
-            max_waiting_messages: max_waiting_messages?,
-            max_waiting_bytes: max_waiting_bytes?,
+            max_backlog_messages: max_backlog_messages?,
+            max_backlog_bytes: max_backlog_bytes?,
             min_free_disk: min_free_disk?,
         })
     }

@@ -1,4 +1,4 @@
-use quorate_model::topic_name::TopicName;
+use quorate_model::topic::name::TopicName;
 
 use super::Reader;
 use super::text::{
@@ -28,7 +28,8 @@ impl Reader<'_> {
     pub(super) fn mqtt(&mut self) -> Option<MqttConfig> {
         let packet_size = size(MIN_PACKET_SIZE..=MAX_PACKET_SIZE);
         let max_packet_size = self.required("mqtt.max_packet_size", packet_size);
-        let max_unfinished_bytes = self.required("mqtt.max_unfinished_bytes", size(1..=MAX_MEMORY));
+        let max_partial_packet_bytes =
+            self.required("mqtt.max_partial_packet_bytes", size(1..=MAX_MEMORY));
         let max_sessions = self.required("mqtt.max_sessions", count(1..=u32::MAX));
         let max_inflight = self.required("mqtt.max_inflight", count(1..=MAX_INFLIGHT));
         let receive_maximum = self.required("mqtt.receive_maximum", count(1..=u16::MAX));
@@ -59,7 +60,7 @@ impl Reader<'_> {
         let (session_expiry_max, session_expiry_v3) = expiry?;
         Some(MqttConfig {
             max_packet_size: max_packet_size?,
-            max_unfinished_bytes: max_unfinished_bytes?,
+            max_partial_packet_bytes: max_partial_packet_bytes?,
             max_sessions: max_sessions?,
             max_inflight: max_inflight?,
             receive_maximum: receive_maximum?,

@@ -150,7 +150,7 @@ const WEBSOCKET: [Key; 2] = [
 
 const MQTT_LIMITS: [Key; 20] = [
     size("max_packet_size", Some("1MB")),
-    size("max_unfinished_bytes", Some("1GB")),
+    size("max_partial_packet_bytes", Some("1GB")),
     number("max_sessions", Some("1000000")),
     number("max_inflight", Some("32")),
     number("receive_maximum", Some("1024")),
@@ -187,8 +187,8 @@ const SUBSCRIBE: [Key; 1] = [text("visibility_wait", Some("250ms"))];
 const SESSIONS: [Key; 5] = [
     size("max_log_bytes", Some("4GB")),
     text("max_message_age", Some("off")),
-    number("max_waiting_messages", Some("off")),
-    size("max_waiting_bytes", Some("off")),
+    number("max_backlog_messages", Some("off")),
+    size("max_backlog_bytes", Some("off")),
     size("min_free_disk", Some("500MB")),
 ];
 

@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_model::feed::{self, Follow, StartOver};
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::reply::Applied;
+use quorate_model::protocol::feed::{self, Follow, StartOver};
+use quorate_model::state::reply::Applied;
 use quorate_model::state::{ClusterState, StateImage};
 use tokio::sync::watch;
 
 use super::ring::{Mark, Ring, RingStep, Stretch};
-use crate::observer::ApplyObserver;
+use crate::state::observer::ApplyObserver;
 
 /// What the core keeps of the last entries.
 const RING_BYTES: usize = 64 << 20;

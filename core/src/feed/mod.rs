@@ -9,13 +9,13 @@
 //! Every core has the same revisions, so a replicant that loses its core goes on with
 //! another one where it was.
 
-mod followers;
 mod log;
 mod pins;
 mod ring;
 mod server;
+mod subscribers;
 mod transfers;
 
-pub(crate) use followers::{Followers, Heard};
 pub(crate) use log::FeedLog;
 pub(crate) use server::FeedServer;
+pub(crate) use subscribers::{Followers, Heard};

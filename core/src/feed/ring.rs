@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use quorate_model::feed::StartOver;
 use quorate_model::ids::{Digest, NodeId, Revision};
-use quorate_model::notice::Notice;
+use quorate_model::protocol::feed::StartOver;
+use quorate_model::state::notice::Notice;
 use tokio::time::Instant;
 
 use super::pins::Pins;
@@ -180,11 +180,11 @@ impl Ring {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::client_id::ClientId;
     use quorate_model::ids::Epoch;
     use quorate_model::retained::{Message, QoS};
-    use quorate_model::topic_name::TopicName;
-    use quorate_model::will::Will;
+    use quorate_model::session::client_id::ClientId;
+    use quorate_model::session::will::Will;
+    use quorate_model::topic::name::TopicName;
 
     use super::*;
     use crate::feed::transfers::ABANDONED;

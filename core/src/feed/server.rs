@@ -4,22 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_model::command::Request;
-use quorate_model::feed::{FeedAnswer, FeedRefusal, FeedRequest, Follow, Steps};
+use quorate_model::cluster::rules;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::mutant::Mutant;
-use quorate_model::rules;
-use quorate_model::wire;
+use quorate_model::protocol::feed::{FeedAnswer, FeedRefusal, FeedRequest, Follow, Steps};
+use quorate_model::protocol::wire;
+use quorate_model::state::command::Request;
 use quorate_transport::{KnownPeer, Refusals};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::followers::Followers;
 use super::log::FeedLog;
 use super::ring::Stretch;
+use super::subscribers::Followers;
 use super::transfers::Transfers;
-use crate::core::Core;
 use crate::metrics::Role;
+use crate::state::core::Core;
 
 /// How long a question may be held back when there is no news. Whoever hears nothing for
 /// longer takes the core for dead.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_model::feed::{FeedAnswer, FeedRefusal};
 use quorate_model::ids::NodeId;
+use quorate_model::protocol::feed::{FeedAnswer, FeedRefusal};
 use quorate_model::state::StateImage;
 use tokio::time::Instant;
 

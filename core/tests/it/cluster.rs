@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 
 use quorate_core::MemoryNetwork;
 use quorate_faults::files::wait_until_unlocked;
-use quorate_model::command::Command;
 use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
-use quorate_model::reply::Reply;
 use quorate_model::retained::{Message, QoS, RetainedBound};
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 use quorate_raft_store::{Engine, MemoryEngine, SledEngine};
 
 use crate::support::*;

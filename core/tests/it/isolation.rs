@@ -204,8 +204,8 @@ proptest! {
     ) {
         let (runtime, core) = shared();
         let request = if sealed {
-            let format = quorate_model::frame::Format::new(*b"QPRQ", 1);
-            quorate_model::frame::seal_raw(format, &garbage)
+            let format = quorate_model::protocol::frame::Format::new(*b"QPRQ", 1);
+            quorate_model::protocol::frame::seal_raw(format, &garbage)
         } else {
             garbage
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_core::{MembershipError, MemoryNetwork, Role};
-use quorate_model::event::EventKind;
+use quorate_model::cluster::event::EventKind;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_raft_store::MemoryEngine;
 

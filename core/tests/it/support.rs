@@ -10,12 +10,12 @@ use futures::future::BoxFuture;
 use quorate_core::{
     Core, CoreConfig, IoMode, Link, LinkError, MemoryNetwork, NoObserver, Role, SystemClock,
 };
-use quorate_model::client_id::ClientId;
 use quorate_model::cluster::ClusterName;
-use quorate_model::command::Command;
+use quorate_model::cluster::member::{Liveness, Member, Roles};
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Digest, Incarnation, NodeId};
-use quorate_model::member::{Liveness, Member, Roles};
-use quorate_model::node_name::NodeName;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
 use quorate_raft_store::Engine;
 
 pub(crate) type TestCore = Core;

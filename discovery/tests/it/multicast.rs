@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_discovery::{Findings, Mcast, McastConfig, Own, Strategy};
 use quorate_faults::ports::free_port;
-use quorate_model::node_name::NodeName;
+use quorate_model::cluster::node_name::NodeName;
 
 fn config(ports: &[u16]) -> McastConfig {
     McastConfig {

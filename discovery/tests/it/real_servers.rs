@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_discovery::{
     Dns, DnsConfig, Etcd, EtcdConfig, Files, Own, RecordType, Server, Strategy,
 };
-use quorate_model::node_name::NodeName;
+use quorate_model::cluster::node_name::NodeName;
 
 use crate::servers::authority;
 use crate::servers::etcd_cluster::{EtcdCluster, TlsFiles};

@@ -257,7 +257,8 @@ impl Node {
     pub(crate) fn finds_its_disk_full(&self) -> bool {
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let mut lines = log.lines().rev();
-        let last = lines.find(|line| line.contains("quorate_core::tier::disk_space"));
+        let last =
+            lines.find(|line| line.contains("quorate_core::message_log::retention::disk_space"));
         last.is_some_and(|line| line.contains("nearly full"))
     }
 

@@ -1,13 +1,13 @@
 //! What must hold between the tables, whatever was applied.
 
+use crate::cluster::rules::misplaced;
+use crate::cluster::token::TokenRole;
 use crate::ids::{Incarnation, NodeId};
 use crate::limits::{MAX_AUTHORITIES, MAX_EVENTS, MAX_TOKENS};
-use crate::rules::misplaced;
 use crate::state::Progress;
 use crate::state::core_tables::CoreRows;
 use crate::state::session_index;
-use crate::token::TokenRole;
-use crate::view::ViewTables;
+use crate::state::view::ViewTables;
 
 /// The first rule that is broken, in words.
 pub(super) fn broken_rule(

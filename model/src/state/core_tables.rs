@@ -4,18 +4,18 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use crate::client_id::ClientId;
-use crate::digest::RowHasher;
-use crate::event::Event;
+use crate::cluster::event::Event;
 use crate::ids::{Digest, NodeId, Revision, Timestamp};
 use crate::limits::MAX_EVENTS;
-use crate::owner::Owner;
-use crate::schema::{
+use crate::session::client_id::ClientId;
+use crate::session::owner::Owner;
+use crate::session::will::KeptWill;
+use crate::state::digest::RowHasher;
+use crate::state::schema::{
     Authorities, Events, Owners, Requests, Sessions, Subscriptions, Tokens, Tombstones, Wills,
 };
 use crate::state::session_index::SessionIndex;
-use crate::table::Table;
-use crate::will::KeptWill;
+use crate::state::table::Table;
 
 /// Follows the tags of all tables.
 const VOTERS_TAG: u8 = 12;

@@ -11,50 +11,49 @@
 //! `apply` is total, synchronous and deterministic. Time is data: the leader
 //! wrote it into the batch.
 
-mod admission;
-mod authorities;
-mod chunk;
-mod clients;
+pub(crate) mod apply;
+pub mod change;
+pub mod command;
+pub mod command_size;
 mod consistency;
 mod core_tables;
-mod execute;
-mod groups;
-mod image;
-mod kept_sessions;
-mod membership;
-mod plain_tables;
-mod restore;
+pub(crate) mod digest;
+pub mod notice;
+pub mod reply;
+pub(crate) mod schema;
 mod session_index;
-mod sessions;
+mod session_scan;
+pub(crate) mod snapshot;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
-mod tokens;
+pub mod view;
 
 use std::collections::BTreeSet;
 
-pub use chunk::ChunkCheck;
-pub(crate) use chunk::{ChunkOrder, Kind};
-pub use groups::GroupStand;
-pub(crate) use image::CHUNK_BYTES;
-pub use image::StateImage;
-pub use kept_sessions::{Absentee, KeptSessions, Need, Straggler};
-pub use restore::{RestoreError, RestoredView, RestoringView};
+pub use apply::groups::GroupStand;
+pub use session_scan::{Absentee, KeptSessions, Need, Straggler};
+pub use snapshot::chunk::ChunkCheck;
+pub(crate) use snapshot::chunk::{ChunkOrder, Kind};
+pub use snapshot::restore::{RestoreError, RestoredView, RestoringView};
+pub(crate) use snapshot::writer::CHUNK_BYTES;
+pub use snapshot::writer::StateImage;
 
-use crate::authority::Authority;
-use crate::change::Change;
-use crate::client_id::ClientId;
-use crate::command::{Batch, Request};
-use crate::event::{Event, EventKind};
+use crate::cluster::authority::Authority;
+use crate::cluster::event::{Event, EventKind};
+use crate::cluster::token::Token;
 use crate::ids::{Digest, NodeId, Origin, Revision, Timestamp, TokenId};
 use crate::limits::MAX_COMMANDS;
 use crate::mutant::{Mutant, Planted};
-use crate::owner::Owner;
-use crate::reply::{Applied, Replies, RequestOutcome, RequestRejection};
-use crate::schema::AppliedRequest;
+use crate::session::client_id::ClientId;
+use crate::session::owner::Owner;
+use crate::state::apply::execute::Execution;
+use crate::state::change::Change;
+use crate::state::command::{Batch, Request};
 use crate::state::core_tables::{CoreRows, CoreTables};
-use crate::state::execute::Execution;
-use crate::token::Token;
-use crate::view::ClusterView;
+use crate::state::reply::{Applied, Replies, RequestOutcome, RequestRejection};
+use crate::state::schema::AppliedRequest;
+use crate::state::view::ClusterView;
 
 /// How long a retained message is kept after it has expired.
 pub const EXPIRED_KEPT_MS: u64 = 60_000;

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::client_id::ClientId;
 use crate::ids::{NodeId, Timestamp};
 use crate::limits::MAX_SESSION_BYTES;
+use crate::session::client_id::ClientId;
 use crate::session::{KeptSession, KeptSubscription, is_for_group, is_logged};
 use crate::state::core_tables::CoreRows;
-use crate::topic_filter::TopicFilter;
+use crate::topic::filter::TopicFilter;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SessionIndex {

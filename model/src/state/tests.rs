@@ -10,23 +10,23 @@ mod sessions;
 mod wills;
 
 use super::*;
-use crate::change::Change;
 use crate::cluster::ClusterName;
-use crate::command::Command;
+use crate::cluster::member::Liveness;
+use crate::cluster::rules::JoinRefusal;
 use crate::ids::{ClusterId, Incarnation, Sequence};
-use crate::index::MatchCache;
 use crate::limits;
-use crate::member::Liveness;
-use crate::reply::{Bound, Rejection, Reply};
 use crate::retained::RetainedBound;
-use crate::route_index::Target;
-use crate::rules::JoinRefusal;
+use crate::routing::route_index::Target;
 use crate::samples::{candidate, member};
+use crate::state::change::Change;
+use crate::state::command::Command;
+use crate::state::reply::{Bound, Rejection, Reply};
 use crate::state::tests::harness::{
     Cluster, claim, client, down, filter, join, origin, retain, route, up,
 };
-use crate::topic_filter::TopicFilter;
-use crate::topic_name::TopicName;
+use crate::topic::filter::TopicFilter;
+use crate::topic::index::MatchCache;
+use crate::topic::name::TopicName;
 
 #[test]
 fn nothing_but_forming_is_possible_at_first() {
@@ -57,7 +57,7 @@ fn a_cluster_is_formed_once_and_by_sound_founders() {
     assert_eq!(again, Reply::Rejected(Rejection::AlreadyFormed));
 
     let mut replicant = member(1, "a@h");
-    replicant.roles = crate::member::Roles::Replicant;
+    replicant.roles = crate::cluster::member::Roles::Replicant;
     for founders in [
         vec![],
         vec![replicant],

@@ -8,27 +8,27 @@
 
 use std::path::PathBuf;
 
-use quorate_model::authority::SecretKey;
-use quorate_model::ban::{Ban, BanSubject};
-use quorate_model::candidate::{Admission, Candidate};
-use quorate_model::change::Change;
-use quorate_model::client_id::ClientId;
 use quorate_model::cluster::ClusterName;
-use quorate_model::command::{Batch, Command, Request};
-use quorate_model::feed::{self, FeedAnswer, FeedRequest, Follow, Steps};
+use quorate_model::cluster::authority::SecretKey;
+use quorate_model::cluster::ban::{Ban, BanSubject};
+use quorate_model::cluster::candidate::{Admission, Candidate};
+use quorate_model::cluster::member::{Liveness, Member, Roles};
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
     ClusterId, Digest, Epoch, Incarnation, NodeId, Origin, Revision, Sequence, Timestamp, TokenId,
 };
-use quorate_model::member::{Liveness, Member, Roles};
-use quorate_model::node_name::NodeName;
-use quorate_model::notice::Notice;
-use quorate_model::reply::RequestOutcome;
+use quorate_model::protocol::feed::{self, FeedAnswer, FeedRequest, Follow, Steps};
+use quorate_model::protocol::wire;
 use quorate_model::retained::{Message, QoS, RetainedBound};
+use quorate_model::session::client_id::ClientId;
 use quorate_model::state::ClusterState;
-use quorate_model::token::TokenRole;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
-use quorate_model::wire;
+use quorate_model::state::change::Change;
+use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::state::notice::Notice;
+use quorate_model::state::reply::RequestOutcome;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 
 const WRITE: &str = "QUORATE_WRITE_GOLDEN";
 

@@ -9,7 +9,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use quorate_model::retained::QoS;
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::topic::filter::TopicFilter;
 
 use super::ack_order::{Ack, AckSlot};
 use super::inbound::{Fate, Release};

@@ -2,8 +2,8 @@
 
 use std::num::NonZeroU16;
 
-use quorate_model::client_id::ClientId;
-use quorate_model::topic_name::TopicName;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::topic::name::TopicName;
 use thiserror::Error;
 
 use super::terms::{LARGEST_PACKET, Terms};

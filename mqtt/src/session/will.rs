@@ -1,9 +1,9 @@
 //! What is published for a client that went without a goodbye.
 
 use quorate_model::retained;
+use quorate_model::session::will::Will as KeptWill;
 use quorate_model::stable_hash::ClientMark;
-use quorate_model::topic_name::TopicName;
-use quorate_model::will::Will as KeptWill;
+use quorate_model::topic::name::TopicName;
 
 use crate::codec::write_properties;
 use crate::message::{Message, Traits};

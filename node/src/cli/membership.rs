@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use quorate_admin::AdminClient;
 use quorate_admin::api::{JoinRequest, Secret};
 use quorate_conf::CoreAddress;
-use quorate_model::node_name::NodeName;
+use quorate_model::cluster::node_name::NodeName;
 
 use super::args::JoinArgs;
 use super::progress::follow;

@@ -20,7 +20,7 @@ pub(super) fn broker_config(config: &Config, hash_seed: u64) -> BrokerConfig {
             scram_users: config.auth.scram_users.clone(),
         },
         limits: limits(mqtt),
-        max_unfinished_bytes: mqtt.max_unfinished_bytes.bytes() as usize,
+        max_partial_packet_bytes: mqtt.max_partial_packet_bytes.bytes() as usize,
         max_sessions: mqtt.max_sessions as usize,
         retained_bound: RetainedBound {
             messages: mqtt.max_retained_messages,
@@ -176,7 +176,7 @@ mod tests {
             bytes: 2_048,
         };
         assert_eq!(broker.retained_bound, bound);
-        assert_eq!(broker.max_unfinished_bytes, 3 * 1024);
+        assert_eq!(broker.max_partial_packet_bytes, 3 * 1024);
         assert_eq!(broker.max_sessions, 8);
         assert_eq!(broker.limits.max_subscription_bytes, 4 * 1024);
         assert_eq!(broker.limits.response_prefix.as_deref(), Some("r/"));

@@ -2,15 +2,15 @@
 
 use futures::future::join_all;
 use quorate_broker::{Decided, Unavailable};
-use quorate_core::tier::CoreNode;
-use quorate_model::command::Command;
-use quorate_model::control::{ControlAnswer, ControlRequest, Role};
-use quorate_model::feed::FeedRefusal;
+use quorate_core::CoreNode;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::reply::Replies;
-use quorate_model::shard::{Dealt, GroupWish, LogRead, Portion};
+use quorate_model::message_log::{Dealt, GroupWish, LogRead, Portion};
+use quorate_model::protocol::control::{ControlAnswer, ControlRequest, Role};
+use quorate_model::protocol::feed::FeedRefusal;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Replies;
+use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
-use quorate_model::view::ClusterView;
 use quorate_replicant::Replicant;
 
 /// Enough to tell whether it is this node that is cut off, or all are.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quorate_broker::{ControlPlane, DealtDone, Decided, Done, Patience, ReadDone};
-use quorate_model::command::Command;
-use quorate_model::command_size::command_bytes;
 use quorate_model::ids::Revision;
-use quorate_model::shard::{GroupWish, LogRead};
-use quorate_model::view::ClusterView;
+use quorate_model::message_log::{GroupWish, LogRead};
+use quorate_model::state::command::Command;
+use quorate_model::state::command_size::command_bytes;
+use quorate_model::state::view::ClusterView;
 use quorate_transport::Backoff;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};

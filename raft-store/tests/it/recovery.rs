@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{RaftLogReader as _, RaftSnapshotBuilder as _, Vote};
-use quorate_model::frame;
-use quorate_model::frame::Format;
+use quorate_model::protocol::frame;
+use quorate_model::protocol::frame::Format;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError, Tree, Write};
 
 use crate::common::{self, Opened, entry, log_id, open_engine};

@@ -3,10 +3,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_model::frame::{self, Format};
+use quorate_model::protocol::frame::{self, Format};
 use quorate_model::ids::Revision;
 use quorate_model::state::ClusterState;
-use quorate_model::wire;
+use quorate_model::protocol::wire;
 
 const BATCH: Format = Format::new(*b"QBAT", 1);
 

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_model::frame::{self, Format};
+use quorate_model::protocol::frame::{self, Format};
 
 const FORMAT: Format = Format::new(*b"FUZZ", 1);
 

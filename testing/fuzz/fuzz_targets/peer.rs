@@ -5,7 +5,7 @@
 use libfuzzer_sys::fuzz_target;
 use quorate_core::fuzzing;
 use quorate_fuzz::forms;
-use quorate_model::frame::Format;
+use quorate_model::protocol::frame::Format;
 
 const REQUEST: Format = Format::new(*b"QPRQ", 1);
 const RESPONSE: Format = Format::new(*b"QPRS", 1);

@@ -9,7 +9,7 @@ use arbitrary::Arbitrary;
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use openraft::{EmptyNode, Entry, TokioRuntime};
-use quorate_model::frame::{self, Format};
+use quorate_model::protocol::frame::{self, Format};
 use quorate_raft_store::{
     Capture, Engine, Image, Machine, MachineError, MemoryEngine, Payload, SnapshotFile,
     StoreConfig, Tree, Write, open,

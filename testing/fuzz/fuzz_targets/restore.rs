@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_model::frame::{self, Format};
+use quorate_model::protocol::frame::{self, Format};
 use quorate_model::state::ClusterState;
 
 const CHUNK: Format = Format::new(*b"QSNP", 1);

@@ -5,7 +5,7 @@
 use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
 
 use libfuzzer_sys::fuzz_target;
-use quorate_model::client_id::ClientId;
+use quorate_model::session::client_id::ClientId;
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::frame::{MAX_FIXED_HEADER_BYTES, MAX_VARIABLE_INTEGER, Split, split};
 use quorate_mqtt::codec::{PublishHead, decode, encode};

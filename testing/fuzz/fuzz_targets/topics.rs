@@ -3,9 +3,9 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_model::index::FilterIndex;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::topic::index::FilterIndex;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 
 fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
     let (filters, topics, removed) = input;

@@ -3,8 +3,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use quorate_fuzz::forms;
-use quorate_model::frame::Format;
-use quorate_model::wire;
+use quorate_model::protocol::frame::Format;
+use quorate_model::protocol::wire;
 
 const BATCH: Format = Format::new(*b"QBAT", 1);
 const PACKED: Format = Format::new(*b"QLZ4", 1);

@@ -1,6 +1,6 @@
 //! What the targets share.
 
-use quorate_model::frame::{self, Format, HEADER_BYTES};
+use quorate_model::protocol::frame::{self, Format, HEADER_BYTES};
 
 /// The input as it is, and as the body of a frame whose checksum is right: no
 /// fuzzer guesses one. A sealed file as a seed, like the golden ones, loses its

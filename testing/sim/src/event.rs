@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
 use quorate_core::CoreMetrics;
-use quorate_model::change::Change;
 use quorate_model::ids::NodeId;
-use quorate_model::reply::{Replies, RequestOutcome};
+use quorate_model::state::change::Change;
+use quorate_model::state::reply::{Replies, RequestOutcome};
 
 use crate::history::{Action, Micros, OperationId, Outcome};
 use quorate_checkers::linearizable::claims::Holding;

@@ -1,11 +1,11 @@
 //! How the objects of a history are called in the cluster, and back.
 
-use quorate_model::change::Change;
-use quorate_model::client_id::ClientId;
 use quorate_model::ids::NodeId;
 use quorate_model::retained::{Message, QoS};
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::change::Change;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 
 use crate::history::Object;
 

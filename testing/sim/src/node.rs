@@ -13,10 +13,10 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_core::{CompactionConfig, Core, CoreConfig, IoMode, Role};
 use quorate_model::cluster::ClusterName;
-use quorate_model::command::Command;
+use quorate_model::cluster::member::{Liveness, Member, Roles};
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Revision};
-use quorate_model::member::{Liveness, Member, Roles};
-use quorate_model::node_name::NodeName;
+use quorate_model::state::command::Command;
 
 use crate::clock::SimClock;
 use crate::disk::SimDisk;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::{Core, ProposeError};
-use quorate_model::command::Command;
 use quorate_model::ids::{Epoch, NodeId, Revision};
-use quorate_model::reply::{Rejection, Reply};
 use quorate_model::retained::RetainedBound;
 use quorate_model::session::Entrance;
 use quorate_model::state::ClusterState;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::{Rejection, Reply};
 
 use crate::history::{Action, Answer, Object, Outcome};
 use crate::names;

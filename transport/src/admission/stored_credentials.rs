@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use quorate_model::authority::SecretKey;
+use quorate_model::cluster::authority::SecretKey;
 use quorate_model::ids::Timestamp;
 use rkyv::{Archive, Deserialize, Serialize};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 
-use crate::credentials::{Credentials, CredentialsError};
+use crate::pki::credentials::{Credentials, CredentialsError};
 
 /// A certificate and its key, and the authorities that are trusted; the first
 /// of them made the certificate.

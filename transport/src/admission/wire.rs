@@ -1,16 +1,16 @@
 //! The words of it, and how they are sealed.
 
 use bytes::Bytes;
-use quorate_model::candidate::Candidate;
 use quorate_model::cluster::ClusterName;
-use quorate_model::frame::{self, Format, FrameError};
+use quorate_model::cluster::candidate::Candidate;
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::rules::TokenRefusal;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, TokenId};
-use quorate_model::node_name::NodeName;
-use quorate_model::reply::Rejection;
-use quorate_model::rules::TokenRefusal;
+use quorate_model::protocol::frame::{self, Format, FrameError};
+use quorate_model::state::reply::Rejection;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::hello::{NoCommonProtocol, ProtocolRange};
+use crate::connection::hello::{NoCommonProtocol, ProtocolRange};
 
 const REQUEST: Format = Format::new(*b"QARQ", 1);
 const ANSWER: Format = Format::new(*b"QADM", 1);

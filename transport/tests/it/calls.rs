@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_faults::ports::free_port;
+use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{Incarnation, NodeId};
-use quorate_model::member::Roles;
 use quorate_transport::{LinkError, Service};
 
 use crate::support::{Blueprint, PATIENCE, SECOND, authority, name, test_config};

@@ -5,10 +5,10 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_model::client_id::ClientId;
-use quorate_model::control::ClientReport;
+use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
-use quorate_model::member::Roles;
+use quorate_model::protocol::control::ClientReport;
+use quorate_model::session::client_id::ClientId;
 use quorate_transport::{
     Caller, Courier, FlowReceiver, FlowSender, KnownPeer, Serve, Service, Transport, Way, hand_over,
 };

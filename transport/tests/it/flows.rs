@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_model::member::Roles;
+use quorate_model::cluster::member::Roles;
 use quorate_transport::{
     Caller, FlowError, FlowReceiver, FlowSender, KnownPeer, LinkError, Serve, Service,
     TransportConfig,

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation};
-use quorate_model::node_name::NodeName;
-use quorate_model::token::TokenRole;
 use quorate_transport::{
     AuthorityHash, Environment, JoinToken, ProtocolRange, Service, TransportConfig, Trust, Visit,
     VisitError,

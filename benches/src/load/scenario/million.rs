@@ -2,7 +2,7 @@ use std::collections::HashSet;
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use quorate_model::index::FilterIndex;
+use quorate_model::topic::index::FilterIndex;
 
 use super::super::options::{Messages, Target};
 use super::super::process::Process;
@@ -134,8 +134,8 @@ impl Million {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::topic_filter::TopicFilter;
-    use quorate_model::topic_name::TopicName;
+    use quorate_model::topic::filter::TopicFilter;
+    use quorate_model::topic::name::TopicName;
 
     use super::*;
 

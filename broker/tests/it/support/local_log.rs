@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use quorate_broker::{DealtDone, Decided, Done, ReadDone};
-use quorate_model::command::{Batch, Command, Request};
 use quorate_model::ids::{
     Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence, Timestamp,
 };
-use quorate_model::shard::{
+use quorate_model::message_log::{
     Dealt, Found, GroupWish, LogRead, Portion, PortionWriter, ShardState, read_messages,
 };
-use quorate_model::topic_name::TopicName;
-use quorate_model::wire;
+use quorate_model::protocol::wire;
+use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::topic::name::TopicName;
 
 #[derive(Default)]
 pub(crate) struct LocalLog(Mutex<State>);

@@ -7,20 +7,20 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_broker::{ControlPlane, DealtDone, Decided, Done, Patience, ReadDone, Unavailable};
-use quorate_model::client_id::ClientId;
 use quorate_model::cluster::ClusterName;
-use quorate_model::command::{Batch, Command, Request};
-use quorate_model::control::SessionReport;
+use quorate_model::cluster::member::{Liveness, Member, Roles};
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence, Timestamp,
 };
-use quorate_model::member::{Liveness, Member, Roles};
-use quorate_model::node_name::NodeName;
-use quorate_model::reply::{Applied, Rejection, Reply};
-use quorate_model::shard::{GroupWish, LogLayout, LogRead};
+use quorate_model::message_log::{GroupWish, LogLayout, LogRead};
+use quorate_model::protocol::control::SessionReport;
+use quorate_model::protocol::wire;
+use quorate_model::session::client_id::ClientId;
 use quorate_model::state::ClusterState;
-use quorate_model::view::ClusterView;
-use quorate_model::wire;
+use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::state::reply::{Applied, Rejection, Reply};
+use quorate_model::state::view::ClusterView;
 
 use super::PATIENCE;
 use super::local_log::LocalLog;

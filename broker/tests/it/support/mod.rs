@@ -95,7 +95,7 @@ impl TestBroker {
             listeners: vec![listener(Carrier::TCP)],
             authentication: AuthenticationConfig::default(),
             limits: Limits::default(),
-            max_unfinished_bytes: 1 << 30,
+            max_partial_packet_bytes: 1 << 30,
             max_sessions: 1_000,
             retained_bound: RetainedBound::NONE,
             shared_strategy: SharedStrategy::RoundRobin,

@@ -1,17 +1,17 @@
 //! A short way to a cluster and to what its nodes ask for.
 
-use crate::candidate::{Admission, Candidate};
-use crate::client_id::ClientId;
 use crate::cluster::ClusterName;
-use crate::command::{Batch, Command, Request};
+use crate::cluster::candidate::{Admission, Candidate};
 use crate::ids::{ClusterId, Epoch, Incarnation, NodeId, Origin, Revision, Sequence, Timestamp};
-use crate::reply::{Applied, Reply, RequestOutcome};
+use crate::protocol::wire;
 use crate::retained::{Message, QoS, RetainedBound};
 use crate::samples::member;
+use crate::session::client_id::ClientId;
 use crate::state::ClusterState;
-use crate::topic_filter::TopicFilter;
-use crate::topic_name::TopicName;
-use crate::wire;
+use crate::state::command::{Batch, Command, Request};
+use crate::state::reply::{Applied, Reply, RequestOutcome};
+use crate::topic::filter::TopicFilter;
+use crate::topic::name::TopicName;
 
 /// A formed cluster of the cores 1 and 2, and short ways to act on it.
 pub(super) struct Cluster {

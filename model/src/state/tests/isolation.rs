@@ -2,10 +2,10 @@
 
 use super::harness::{Cluster, claim, down, up};
 use super::sessions::{enter, leave, note, position, reader, subscribe, targets, wish};
-use crate::change::Change;
-use crate::command::Command;
 use crate::retained::QoS;
 use crate::session::SessionWish;
+use crate::state::change::Change;
+use crate::state::command::Command;
 
 const CLIENTS: [&str; 4] = ["a", "b", "c", "d"];
 /// With 60 kB each, a session exceeds half of the largest per-entry budget.

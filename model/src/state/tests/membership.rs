@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 use super::harness::{Cluster, down, join, up};
-use crate::candidate::Candidate;
-use crate::change::Change;
 use crate::cluster::ClusterName;
-use crate::command::Command;
-use crate::event::EventKind;
+use crate::cluster::candidate::Candidate;
+use crate::cluster::event::EventKind;
+use crate::cluster::member::{Member, Roles};
+use crate::cluster::rules::JoinRefusal;
 use crate::ids::{ClusterId, Incarnation, NodeId, Revision, Timestamp};
 use crate::limits::{MAX_CORES, MAX_EVENTS};
-use crate::member::{Member, Roles};
-use crate::reply::{Rejection, Reply};
-use crate::rules::JoinRefusal;
 use crate::samples::{candidate, member};
 use crate::state::ClusterState;
+use crate::state::change::Change;
+use crate::state::command::Command;
+use crate::state::reply::{Rejection, Reply};
 
 fn core(id: u64) -> Candidate {
     candidate(id, &format!("core{id}@h"))

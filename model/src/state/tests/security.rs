@@ -1,16 +1,16 @@
 //! Join tokens and certificate authorities.
 
 use super::harness::{Cluster, up};
-use crate::authority::SecretKey;
-use crate::candidate::{Admission, Candidate};
-use crate::command::Command;
+use crate::cluster::authority::SecretKey;
+use crate::cluster::candidate::{Admission, Candidate};
+use crate::cluster::member::Roles;
+use crate::cluster::rules::{JoinRefusal, TokenRefusal};
+use crate::cluster::token::{Token, TokenRole};
 use crate::ids::{NodeId, Timestamp, TokenId};
 use crate::limits;
-use crate::member::Roles;
-use crate::reply::{Bound, Rejection, Reply};
-use crate::rules::{JoinRefusal, TokenRefusal};
 use crate::samples::candidate;
-use crate::token::{Token, TokenRole};
+use crate::state::command::Command;
+use crate::state::reply::{Bound, Rejection, Reply};
 
 const LIFETIME_MS: u64 = 60_000;
 

@@ -8,13 +8,13 @@ use super::harness::{Cluster, claim, client, down, filter, up};
 use super::*;
 use crate::Target;
 use crate::ids::{Epoch, MessageNumber};
-use crate::notice::Notice;
 use crate::retained::QoS;
 use crate::session::{
     Entrance, LEAVE_MS, Position, Progress, SessionWish, Subscription, SubscriptionTerms,
     SubscriptionWish,
 };
-use crate::view::ClusterView;
+use crate::state::notice::Notice;
+use crate::state::view::ClusterView;
 
 pub(super) fn wish(expected: Option<u64>, expiry_s: u32) -> SessionWish {
     SessionWish {

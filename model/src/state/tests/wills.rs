@@ -4,10 +4,10 @@ use super::harness::{Cluster, claim, client, down, up};
 use super::*;
 use crate::ids::Epoch;
 use crate::limits::MAX_HANDED_BYTES;
-use crate::notice::Notice;
 use crate::retained::{Message, QoS};
 use crate::samples::member;
-use crate::will::Will;
+use crate::session::will::Will;
+use crate::state::notice::Notice;
 
 fn will(payload: &str, delay_s: u32) -> Will {
     Will {
@@ -48,7 +48,7 @@ fn serving() -> Cluster {
     let mut cluster = Cluster::formed();
     for id in [1, 2] {
         let mut member = member(id, &format!("core{id}@h"));
-        member.roles = crate::member::Roles::Both;
+        member.roles = crate::cluster::member::Roles::Both;
         cluster.state.view.fold(&Change::MemberSet(member));
     }
     cluster

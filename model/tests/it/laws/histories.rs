@@ -4,27 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;
-use quorate_model::authority::SecretKey;
-use quorate_model::ban::{Ban, BanSubject};
-use quorate_model::candidate::{Admission, Candidate};
-use quorate_model::change::Change;
-use quorate_model::client_id::ClientId;
 use quorate_model::cluster::ClusterName;
-use quorate_model::command::{Batch, Command, Request};
+use quorate_model::cluster::authority::SecretKey;
+use quorate_model::cluster::ban::{Ban, BanSubject};
+use quorate_model::cluster::candidate::{Admission, Candidate};
+use quorate_model::cluster::member::{Liveness, Member, Roles};
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence, Timestamp,
     TokenId,
 };
-use quorate_model::member::{Liveness, Member, Roles};
-use quorate_model::node_name::NodeName;
+use quorate_model::protocol::wire;
 use quorate_model::retained::{Message, QoS, RetainedBound};
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will;
 use quorate_model::session::{SessionWish, Subscription, SubscriptionTerms, SubscriptionWish};
 use quorate_model::state::ClusterState;
-use quorate_model::token::TokenRole;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
-use quorate_model::will::Will;
-use quorate_model::wire;
+use quorate_model::state::change::Change;
+use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 
 /// Requests, each applied as one entry after the cluster was formed.
 #[derive(Clone, Debug)]

@@ -5,11 +5,11 @@ mod histories;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use quorate_model::change::Change;
 use quorate_model::ids::{Revision, Timestamp};
+use quorate_model::protocol::wire;
 use quorate_model::state::ClusterState;
-use quorate_model::view::ClusterView;
-use quorate_model::wire;
+use quorate_model::state::change::Change;
+use quorate_model::state::view::ClusterView;
 
 use self::histories::{History, history};
 
@@ -147,7 +147,7 @@ proptest! {
     /// A body that is well sealed and yet garbage inside must not get through.
     #[test]
     fn garbage_under_a_good_seal_is_refused_or_sound(body in prop::collection::vec(any::<u8>(), 0..400)) {
-        use quorate_model::frame::{self, Format};
+        use quorate_model::protocol::frame::{self, Format};
         for kind in [*b"QBAT", *b"QLZ4", *b"QREQ", *b"QOUT", *b"QSNP"] {
             let sealed = frame::seal_raw(Format::new(kind, 1), &body);
             prop_assert_eq!(wire::check_batch(&sealed), wire::decode_batch(&sealed).map(drop));
@@ -168,7 +168,7 @@ proptest! {
         history in history(),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
-        use quorate_model::frame::{self, Format, HEADER_BYTES};
+        use quorate_model::protocol::frame::{self, Format, HEADER_BYTES};
         let mut bytes = wire::encode_batch(&history.batch(Timestamp::new(1)));
         let body = &mut bytes[HEADER_BYTES..];
         for (at, byte) in damage {

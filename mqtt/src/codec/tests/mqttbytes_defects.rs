@@ -3,8 +3,8 @@
 
 use bytes::BytesMut;
 use mqttbytes::{v4, v5};
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 
 use super::{bytes, decode_one, id, refused, same};
 use crate::codec::frame::{Split, split};

@@ -5,7 +5,7 @@
 use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
 
 use proptest::prelude::*;
-use quorate_model::client_id::ClientId;
+use quorate_model::session::client_id::ClientId;
 
 use super::harness::{QOS, ack, will};
 use crate::codec::frame::{Split, split};

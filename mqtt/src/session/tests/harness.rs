@@ -4,8 +4,8 @@
 
 use std::num::{NonZeroU32, NonZeroU64};
 
-use quorate_model::client_id::ClientId;
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 
 use super::wire::{Wire, told, will_of};
 use crate::limits::Limits;

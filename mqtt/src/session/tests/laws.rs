@@ -3,8 +3,8 @@
 use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
 
 use proptest::prelude::*;
-use quorate_model::client_id::ClientId;
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 
 use super::harness::{QOS, ack, publish};
 use super::oracle::{Oracle, Owed, number_of};

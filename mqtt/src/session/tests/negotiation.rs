@@ -2,8 +2,8 @@
 
 use std::num::{NonZeroU16, NonZeroU32};
 
-use quorate_model::client_id::ClientId;
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 
 use super::harness::{Setup, v3, v5, will};
 use crate::limits::Limits;

@@ -1,6 +1,6 @@
 //! What is published for a client that went without a goodbye, and when.
 
-use quorate_model::client_id::ClientId;
+use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::ClientMark;
 
 use super::harness::{Client, QOS, v3, v5, will};

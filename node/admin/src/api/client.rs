@@ -31,7 +31,7 @@ pub struct SessionInfo {
     /// The version of MQTT.
     pub protocol: String,
     /// How long it may be silent while it is connected; 0 if for ever.
-    pub max_silence_s: u32,
+    pub keepalive_timeout_s: u32,
     /// How long the session outlives its connection.
     pub expiry_s: u32,
     pub subscriptions: u64,

@@ -28,12 +28,12 @@ impl AdminClient {
     }
 
     pub async fn neediest_sessions(&self, limit: u32) -> Result<KeptSessionPage, ClientError> {
-        self.get(&format!("/api/v1/sessions/neediest?limit={limit}"))
+        self.get(&format!("/api/v1/sessions/backlog?limit={limit}"))
             .await
     }
 
     pub async fn show_session(&self, client: &str) -> Result<KeptSessionInfo, ClientError> {
-        self.get(&format!("/api/v1/sessions/of/{}", encoded(client)))
+        self.get(&format!("/api/v1/sessions/by-client/{}", encoded(client)))
             .await
     }
 

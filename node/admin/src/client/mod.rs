@@ -101,7 +101,7 @@ impl AdminClient {
     }
 
     pub async fn work(&self) -> Result<Option<Work>, ClientError> {
-        self.get("/api/v1/node/work").await
+        self.get("/api/v1/node/operation").await
     }
 
     pub async fn discovery(&self) -> Result<Option<DiscoveryStatus>, ClientError> {
@@ -138,13 +138,11 @@ impl AdminClient {
     }
 
     pub async fn rotate_authority(&self) -> Result<(), ClientError> {
-        self.post("/api/v1/cluster/authority/rotate", &Nothing {})
-            .await
+        self.post("/api/v1/cluster/ca/rotate", &Nothing {}).await
     }
 
     pub async fn finish_rotation(&self) -> Result<(), ClientError> {
-        self.post("/api/v1/cluster/authority/finish", &Nothing {})
-            .await
+        self.post("/api/v1/cluster/ca/finish", &Nothing {}).await
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {

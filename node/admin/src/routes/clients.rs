@@ -179,7 +179,7 @@ pub(super) async fn ban(
 /// Lifts a ban.
 #[utoipa::path(
     delete,
-    path = "/api/v1/bans/{who}",
+    path = "/api/v1/bans/{subject}",
     tag = "clients",
     params(("who" = String, Path, description = "As listed")),
     responses(

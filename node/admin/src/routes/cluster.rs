@@ -76,7 +76,7 @@ pub(super) async fn force_leave(
 /// Makes a new certificate authority, trusted beside the old one.
 #[utoipa::path(
     post,
-    path = "/api/v1/cluster/authority/rotate",
+    path = "/api/v1/cluster/ca/rotate",
     tag = "cluster",
     responses(
         (status = NO_CONTENT, description = "Both are trusted"),
@@ -91,7 +91,7 @@ pub(super) async fn rotate_authority(State(app): State<App>) -> Result<StatusCod
 /// Ends the trust in the old certificate authority.
 #[utoipa::path(
     post,
-    path = "/api/v1/cluster/authority/finish",
+    path = "/api/v1/cluster/ca/finish",
     tag = "cluster",
     responses(
         (status = NO_CONTENT, description = "Only the new one is trusted"),

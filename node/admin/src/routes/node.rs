@@ -23,7 +23,7 @@ pub(super) async fn init(State(app): State<App>) -> Result<StatusCode, Problem> 
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Starts joining another core's cluster; `/api/v1/node/work` tells how it goes.
+/// Starts joining another core's cluster; `/api/v1/node/operation` tells how it goes.
 #[utoipa::path(
     post,
     path = "/api/v1/node/join",
@@ -42,7 +42,7 @@ pub(super) async fn join(
     Ok(StatusCode::ACCEPTED)
 }
 
-/// Starts leaving the cluster; `/api/v1/node/work` tells how it goes.
+/// Starts leaving the cluster; `/api/v1/node/operation` tells how it goes.
 #[utoipa::path(
     post,
     path = "/api/v1/node/leave",
@@ -60,7 +60,7 @@ pub(super) async fn leave(State(app): State<App>) -> Result<StatusCode, Problem>
 /// The work that runs or ended last; `null` if there was none.
 #[utoipa::path(
     get,
-    path = "/api/v1/node/work",
+    path = "/api/v1/node/operation",
     tag = "node",
     responses(
         (status = OK, body = Option<Work>),

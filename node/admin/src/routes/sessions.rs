@@ -33,7 +33,7 @@ pub(super) async fn list(
 /// Those first that have the most messages before them, which are kept for them.
 #[utoipa::path(
     get,
-    path = "/api/v1/sessions/neediest",
+    path = "/api/v1/sessions/backlog",
     tag = "sessions",
     params(("limit" = Option<u32>, Query, description = "From 1 to 1000; 100 unless given")),
     responses(
@@ -53,7 +53,7 @@ pub(super) async fn neediest(
 /// One session, with its topic filters.
 #[utoipa::path(
     get,
-    path = "/api/v1/sessions/of/{client}",
+    path = "/api/v1/sessions/by-client/{client}",
     tag = "sessions",
     params(("client" = String, Path, description = "The client id")),
     responses(

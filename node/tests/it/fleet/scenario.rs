@@ -158,7 +158,7 @@ impl Scenario {
         let index = until("the replicant follows a core", || {
             let followed = self.tiers.cores.nodes.iter().position(|core| {
                 let name = &core.name;
-                node.metric(&format!("quorate_replicant_follows{{core=\"{name}\"}}")) == 1
+                node.metric(&format!("quorate_replicant_upstream{{core=\"{name}\"}}")) == 1
             });
             followed.ok_or_else(|| "it follows none".to_owned())
         });

@@ -19,14 +19,14 @@ const KEPT: usize = 10;
 
 #[test]
 fn who_stays_away_finds_the_newest_messages() {
-    let keeps = format!("sessions.max_waiting_messages={KEPT}");
+    let keeps = format!("sessions.max_backlog_messages={KEPT}");
     check(&keeps);
 }
 
 #[test]
 fn who_stays_away_finds_no_more_than_so_many_bytes() {
     // With its topic and what is kept beside it, each takes more than 1,000 and less than 1,080.
-    let keeps = format!("sessions.max_waiting_bytes={}", 1_080 * KEPT);
+    let keeps = format!("sessions.max_backlog_bytes={}", 1_080 * KEPT);
     check(&keeps);
 }
 
@@ -104,7 +104,7 @@ fn check(keeps: &str) {
     (0..MESSAGES).for_each(&mut publish);
     let dropped = (MESSAGES - KEPT) as u64;
     until("the oldest messages go", || {
-        let found = besieged.node.metric("quorate_log_dropped_total");
+        let found = besieged.node.metric("quorate_message_log_dropped_total");
         (found == dropped).then_some(()).ok_or(found.to_string())
     });
 

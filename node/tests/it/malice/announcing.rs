@@ -105,7 +105,7 @@ fn messages_that_may_be_sent_and_do_not_come() {
 fn more_of_messages_than_is_held_for_all() {
     const ALLOWED_MB: u64 = 8;
     const SENT_KB: usize = 900;
-    let sets = format!("mqtt.max_unfinished_bytes={ALLOWED_MB}MB");
+    let sets = format!("mqtt.max_partial_packet_bytes={ALLOWED_MB}MB");
     let mut besieged = Besieged::start(&[&sets]);
     let mut clients = clients(&besieged, 60);
     let mut bytes = begun(0x30, &LARGE, &[0, 1, b't', 0]);

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quinn::Runtime as _;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
-use quorate_model::member::Roles;
-use quorate_model::node_name::NodeName;
-use quorate_model::token::TokenRole;
 use quorate_transport::{
     Authority, AuthorityHash, Caller, Credentials, Environment, Hello, JoinToken, NodeKey,
     PROTOCOLS, Parts, PeerDirectory, PeerIdentity, Serve, Service, Subject, Transport,

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, TransportConfig};
+use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{ClusterId, NodeId, Timestamp};
-use quorate_model::member::Roles;
 use quorate_transport::{Authority, NodeKey, PeerIdentity, Subject};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::default_provider;

@@ -62,7 +62,9 @@ pub(crate) fn a_link_breaks(home: &Path) {
 
 fn detours(tiers: &Tiers) -> u64 {
     let replicants = tiers.replicants.iter();
-    replicants.map(|it| it.node.metric("quorate_detours")).sum()
+    replicants
+        .map(|it| it.node.metric("quorate_relayed_peers"))
+        .sum()
 }
 
 /// Without cores a node keeps its clients, for no other node would be better. When it reaches
@@ -101,9 +103,7 @@ pub(crate) fn a_node_serves_on(home: &Path) {
     listener.subscribe_to("news", QoS::AtLeastOnce);
     tiers.cores.nodes[0].kill();
     until("the lease expires", || {
-        let ready = tiers.replicants[0]
-            .node
-            .metric("quorate_replicant_is_ready");
+        let ready = tiers.replicants[0].node.metric("quorate_replicant_ready");
         (ready == 0).then_some(()).ok_or("it is valid".to_owned())
     });
     holds_for(Duration::from_secs(1), || {
@@ -147,9 +147,7 @@ pub(crate) fn a_node_is_cut_off(home: &Path, partition: Partition) {
         start.elapsed()
     );
     until("it is fenced", || {
-        let ready = tiers.replicants[1]
-            .node
-            .metric("quorate_replicant_is_ready");
+        let ready = tiers.replicants[1].node.metric("quorate_replicant_ready");
         (ready == 0).then_some(()).ok_or("it serves".to_owned())
     });
     let took = start.elapsed();

@@ -148,7 +148,7 @@ pub(crate) fn a_core_dies(tiers: &mut Tiers, choose: impl FnOnce(&mut Tiers) -> 
 /// The replicants that follow that core.
 fn followers(tiers: &Tiers, core: usize) -> Vec<usize> {
     let metric = format!(
-        "quorate_replicant_follows{{core=\"{}\"}}",
+        "quorate_replicant_upstream{{core=\"{}\"}}",
         tiers.cores.nodes[core].name
     );
     let follows = |at: &usize| tiers.replicants[*at].node.metric(&metric) == 1;
@@ -283,7 +283,7 @@ pub(crate) fn most_cores_die(tiers: &mut Tiers) {
 pub(crate) fn wait_fenced(tiers: &Tiers) {
     until("the replicants are fenced", || {
         let ready = tiers.replicants.iter();
-        let ready = ready.map(|it| it.node.metric("quorate_replicant_is_ready"));
+        let ready = ready.map(|it| it.node.metric("quorate_replicant_ready"));
         let ready = ready.sum::<u64>();
         (ready == 0).then_some(()).ok_or(format!("{ready} serve"))
     });

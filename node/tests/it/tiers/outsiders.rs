@@ -81,7 +81,7 @@ fn a_replicant_that_does_not_belong_here() {
         });
     let replicants: Vec<Node> = replicants.collect();
     until("they were refused several times", || {
-        let refused = host.metric("quorate_refused_nodes_total");
+        let refused = host.metric("quorate_peer_rejections_total");
         (refused > 2).then_some(()).ok_or(refused.to_string())
     });
     for (node, (_, _, why)) in replicants.iter().zip(cases) {
@@ -108,7 +108,7 @@ fn a_replicant_of_a_version_that_is_not_understood() {
     });
     member.terminate();
     for mut node in [member, replicant("rep2")] {
-        let refused = || host.metric("quorate_refused_nodes_total");
+        let refused = || host.metric("quorate_peer_rejections_total");
         let refused_before = refused();
         node.environment = vec![("SPEAK_QUORATE_PROTOCOL", "7".to_owned())];
         node.start();

@@ -182,7 +182,7 @@ fn life_of(object: Object, value: Answer) -> Option<Life> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::change::Change;
+    use quorate_model::state::change::Change;
 
     use super::*;
     use crate::event::Step;

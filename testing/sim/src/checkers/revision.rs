@@ -73,7 +73,7 @@ fn revision_of(operation: &Operation) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::change::Change;
+    use quorate_model::state::change::Change;
 
     use super::*;
     use crate::event::Step;

@@ -1,5 +1,5 @@
 //! Cores that start for the first time, and find each other bit by bit: the rules of
-//! `quorate_model::rules::Forming` under all that can happen to messages, processes and disks.
+//! `quorate_model::cluster::rules::Forming` under all that can happen to messages, processes and disks.
 //!
 //! ```text
 //! seed -> plan: who starts when, who is found by whom, what fails

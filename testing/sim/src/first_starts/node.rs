@@ -1,11 +1,11 @@
 //! One node: what its disk has, and what its process is about to do.
 
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::probe::{Promise, Sighting};
+use quorate_model::cluster::rules::Forming;
 use quorate_model::ids::{ClusterId, NodeId};
-use quorate_model::member::Roles;
 use quorate_model::mutant::Planted;
-use quorate_model::node_name::NodeName;
-use quorate_model::rules::Forming;
-use quorate_model::sighting::{Promise, Sighting};
 use quorate_model::timing::Timing;
 
 pub(super) struct Node {

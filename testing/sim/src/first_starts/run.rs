@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
 use quorate_checkers::rng::Rng;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::probe::{Promise, Sighting};
+use quorate_model::cluster::rules::{Round, Step, may_promise};
 use quorate_model::ids::ClusterId;
-use quorate_model::member::Roles;
 use quorate_model::mutant::{Mutant, Planted};
-use quorate_model::rules::{Round, Step, may_promise};
-use quorate_model::sighting::{Promise, Sighting};
 
 use super::node::{Disk, Node};
 use super::plan::{FirstFaultKind, FirstPlan, LOAD_MS};

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::reply::Replies;
+use quorate_model::state::reply::Replies;
 
 use super::{Invariant, Record};
 use crate::event::{Event, Observation, Step};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::view::ClusterView;
+use quorate_model::state::view::ClusterView;
 
 use super::Invariant;
 use crate::event::{Event, Observation, Step};

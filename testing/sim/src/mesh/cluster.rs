@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_model::cluster::member::Roles;
 use quorate_model::ids::Timestamp;
-use quorate_model::member::Roles;
 use quorate_model::retained::QoS;
 
 use crate::clock::EPOCH;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_core::tier::CoreNode;
+use quorate_core::CoreNode;
 use quorate_core::{Core, Role};
-use quorate_model::client_id::ClientId;
 use quorate_model::ids::{NodeId, Timestamp};
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::view::ClusterView;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::view::ClusterView;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_replicant::Standing;
 use quorate_wiring::Member;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
-use quorate_model::member::Member;
+use quorate_model::cluster::member::Member;
 use quorate_model::retained::QoS;
 
 #[derive(Debug, Clone, Hash)]

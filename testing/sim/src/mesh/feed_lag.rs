@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use openraft::TokioInstant;
 use quorate_core::Role;
-use quorate_model::command::Command;
-use quorate_model::topic_filter::TopicFilter;
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_wiring::Member;
 
 use crate::mesh::cluster::Cluster;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use quorate_model::retained::QoS;
-use quorate_model::topic_filter::TopicFilter;
-use quorate_model::topic_name::TopicName;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
 
 use crate::mesh::event::{Deed, Event, Leaving, Observation, Publication, Receipt};
 

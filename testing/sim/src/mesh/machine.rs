@@ -7,8 +7,8 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use quorate_model::member::Roles;
-use quorate_model::node_name::NodeName;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
 use quorate_wiring::Member;
 
 use crate::clock::SimClock;

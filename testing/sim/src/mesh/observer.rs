@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quorate_broker::Neighbours;
 use quorate_core::ApplyObserver;
-use quorate_model::change::Change;
-use quorate_model::reply::Applied;
 use quorate_model::state::ClusterState;
+use quorate_model::state::change::Change;
+use quorate_model::state::reply::Applied;
 use quorate_wiring::Heeding;
 
 use crate::mesh::event::{Cursor, Life, Observation, Step, ViewDigest};

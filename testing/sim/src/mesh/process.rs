@@ -9,9 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quinn::AsyncUdpSocket;
 use quorate_broker::{Neighbours, Tenure, Turns};
-use quorate_core::tier::{
-    CoreNode, DiskError, FaultPoint, JoinOrder, NodeIdentity, Phase, Surroundings,
-};
+use quorate_core::{CoreNode, DiskError, FaultPoint, JoinOrder, NodeIdentity, Phase, Surroundings};
 use quorate_core::{IoMode, WallClock};
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_raft_store::{Engine, StoreError};

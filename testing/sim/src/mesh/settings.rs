@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_broker::{
     AuthenticationConfig, BrokerConfig, Carrier, ListenerConfig, Neighbours, SharedStrategy,
 };
-use quorate_core::tier::{Beginning, NodeSettings};
+use quorate_core::{Beginning, NodeSettings};
 use quorate_core::{CompactionConfig, CoreConfig};
 use quorate_model::cluster::ClusterName;
 use quorate_model::retained::RetainedBound;
@@ -100,7 +100,7 @@ pub fn broker(process: &Process) -> BrokerConfig {
         }],
         authentication: AuthenticationConfig::default(),
         limits: Limits::default(),
-        max_unfinished_bytes: 1 << 20,
+        max_partial_packet_bytes: 1 << 20,
         max_sessions: 1_000,
         retained_bound: RetainedBound {
             messages: 1_000,

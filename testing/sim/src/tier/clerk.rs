@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::tier::{CoreNode, LeaveError};
-use quorate_model::node_name::NodeName;
-use quorate_model::token::TokenRole;
+use quorate_core::{CoreNode, LeaveError};
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::token::TokenRole;
 
 use crate::runtime::lock;
 use crate::tier::event::Observation;

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_core::tier::{CoreNode, Membership, Phase, Stage};
 use quorate_core::{Core, CoreMetrics, Role};
+use quorate_core::{CoreNode, Membership, Phase, Stage};
 use quorate_model::ids::{ClusterId, NodeId};
 
 use crate::runtime::lock;

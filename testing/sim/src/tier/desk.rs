@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::ClusterId;
-use quorate_model::node_name::NodeName;
 use quorate_transport::JoinToken;
 
 use crate::tier::plan::Goal;

@@ -3,10 +3,10 @@
 
 use std::hash::{Hash, Hasher};
 
-use quorate_model::event::EventKind;
+use quorate_model::cluster::event::EventKind;
+use quorate_model::cluster::member::Member;
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, NodeId};
-use quorate_model::member::Member;
-use quorate_model::node_name::NodeName;
 
 #[derive(Debug, Clone, Hash)]
 pub struct Event {

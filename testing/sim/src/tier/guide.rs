@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_core::tier::Lookout;
+use quorate_core::Lookout;
 use quorate_model::ids::ClusterId;
 use tokio::sync::watch;
 

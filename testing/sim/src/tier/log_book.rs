@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_model::ids::{Epoch, MessageNumber};
-use quorate_model::shard::{Portion, PublishId};
+use quorate_model::message_log::{Portion, PublishId};
 
 /// What the topics of those begin with who hang up before they have an answer, and come again by
 /// way of another node. Nothing is promised of their order.

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use quorate_core::tier::CoreNode;
-use quorate_model::node_name::NodeName;
+use quorate_core::CoreNode;
+use quorate_model::cluster::node_name::NodeName;
 
 use crate::clock::SimClock;
 use crate::drive::Drive;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use quorate_core::ApplyObserver;
-use quorate_model::reply::Applied;
 use quorate_model::state::ClusterState;
+use quorate_model::state::reply::Applied;
 
 use crate::tier::event::{Observation, Seat, Step};
 use crate::tier::process::Process;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::tier::{CoreNode, JoinError, JoinOrder, Phase, Stage, WorkError};
-use quorate_model::reply::Rejection;
-use quorate_model::rules::JoinRefusal;
+use quorate_core::{CoreNode, JoinError, JoinOrder, Phase, Stage, WorkError};
+use quorate_model::cluster::rules::JoinRefusal;
+use quorate_model::state::reply::Rejection;
 use quorate_transport::admission::{AdmissionRefusal, AskError};
 
 use crate::runtime::{NodeContext, lock};

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_core::tier::FaultPoint;
+use quorate_core::FaultPoint;
 use quorate_model::mutant::Planted;
 
 use crate::fault::{Fault, FaultKind};

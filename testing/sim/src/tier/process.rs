@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quinn::AsyncUdpSocket;
 use quorate_core::IoMode;
-use quorate_core::tier::{CoreNode, DiskError, FaultPoint, NodeIdentity, Surroundings};
+use quorate_core::{CoreNode, DiskError, FaultPoint, NodeIdentity, Surroundings};
 use quorate_model::ids::NodeId;
 use quorate_raft_store::{Engine, StoreError};
 

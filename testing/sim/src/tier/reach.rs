@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::AddAssign;
 
-use quorate_model::event::EventKind;
+use quorate_model::cluster::event::EventKind;
 use quorate_model::ids::ClusterId;
 
 use crate::tier::event::{Event, Observation};

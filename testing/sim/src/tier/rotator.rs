@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::tier::{CoreNode, QueryError};
-use quorate_model::reply::Rejection;
+use quorate_core::{CoreNode, QueryError};
+use quorate_model::state::reply::Rejection;
 
 use crate::runtime::lock;
 use crate::tier::desk::Rotation;

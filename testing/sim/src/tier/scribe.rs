@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::tier::CoreNode;
-use quorate_model::command::Command;
+use quorate_core::CoreNode;
 use quorate_model::ids::{Epoch, MessageNumber, Revision, SessionId};
-use quorate_model::shard::{KeptMessage, MessageWriter, PublishId, UnreleasedId};
+use quorate_model::message_log::{KeptMessage, MessageWriter, PublishId, UnreleasedId};
+use quorate_model::state::command::Command;
 
 use crate::runtime::{NodeContext, lock};
 use crate::tier::log_book::{GOES_ELSEWHERE, Note};

@@ -3,10 +3,10 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use quorate_core::tier::{Beginning, NodeSettings};
+use quorate_core::{Beginning, NodeSettings};
 use quorate_core::{CompactionConfig, CoreConfig};
 use quorate_model::cluster::ClusterName;
-use quorate_model::member::Roles;
+use quorate_model::cluster::member::Roles;
 use quorate_model::timing::Timing;
 use quorate_transport::{CookieKey, NoMessages, TransportConfig};
 

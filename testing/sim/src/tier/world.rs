@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_core::tier::FaultPoint;
+use quorate_core::FaultPoint;
 
 use crate::network::Weather;
 use crate::runtime::lock;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::tier::CoreNode;
-use quorate_model::command::Command;
-use quorate_model::reply::Reply;
+use quorate_core::CoreNode;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
 
 use crate::runtime::{NodeContext, lock};
 use crate::tier::event::Observation;

@@ -1,7 +1,7 @@
 //! Whole core nodes that join, leave, race and move under faults: some seeds,
 //! and the proof that a seed tells one story.
 
-use quorate_core::tier::FaultPoint;
+use quorate_core::FaultPoint;
 use quorate_faults::scale;
 use quorate_sim::runner;
 use quorate_sim::tier::plan::TierPlan;

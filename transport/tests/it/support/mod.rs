@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
-use quorate_model::member::Roles;
-use quorate_model::node_name::NodeName;
 use quorate_transport::{
     Authority, Caller, Credentials, Environment, Hello, LinkError, NodeKey, PROTOCOLS, Parts,
     PeerDirectory, PeerIdentity, Serve, Service, Subject, Transport, TransportConfig,

@@ -312,7 +312,7 @@ fn client(filters: &[&str]) -> ClientInfo {
             address: Some("10.0.0.7:5000".to_owned()),
             user: None,
             protocol: "5.0".to_owned(),
-            max_silence_s: 90,
+            keepalive_timeout_s: 90,
             expiry_s: 0,
             subscriptions: 2,
             queued: 0,

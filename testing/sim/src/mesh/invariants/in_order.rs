@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::retained::QoS;
-use quorate_model::topic_name::TopicName;
+use quorate_model::topic::name::TopicName;
 
 use super::Invariant;
 use crate::mesh::event::{Deed, Event, Observation};

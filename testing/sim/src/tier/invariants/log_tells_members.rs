@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::event::EventKind;
+use quorate_model::cluster::event::EventKind;
 use quorate_model::ids::{ClusterId, NodeId};
 
 use super::Invariant;

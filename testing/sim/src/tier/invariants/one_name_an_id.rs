@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, NodeId};
-use quorate_model::node_name::NodeName;
 
 use super::Invariant;
 use crate::tier::event::{Event, Observation, Step};

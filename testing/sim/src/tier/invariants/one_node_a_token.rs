@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::candidate::Admission;
-use quorate_model::event::EventKind;
+use quorate_model::cluster::candidate::Admission;
+use quorate_model::cluster::event::EventKind;
 use quorate_model::ids::{NodeId, TokenId};
 
 use super::Invariant;

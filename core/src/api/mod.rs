@@ -1,0 +1,4 @@
+//! (module documentation missing)
+
+pub(crate) mod control;
+pub(crate) mod queries;

@@ -1,0 +1,4 @@
+//! (module documentation missing)
+
+pub(crate) mod agent;
+pub(crate) mod table;

@@ -1,0 +1,98 @@
+//! The nodes among which a shared subscription's messages are partitioned by affinity key, such as
+//! the publisher's client ID or the topic.
+//!
+//! Each node scans the shard with its own cursor and skips the other nodes' messages, so a slow
+//! node does not delay the rest. Any change of membership reassigns keys and resets all cursors.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_model::ids::{MessageNumber, NodeId};
+use quorate_model::message_log::{Content, Found, Take};
+use tokio::time::Instant;
+
+/// A node that holds no messages loses its keys after this long without a poll.
+const CONSUMER_EXPIRY: Duration = Duration::from_secs(2);
+
+/// Empty if the group's strategy has no affinity.
+#[derive(Default)]
+pub(crate) struct Consumers {
+    last_poll: BTreeMap<NodeId, Instant>,
+    /// All of a node's messages before its cursor have been dispatched.
+    cursors: BTreeMap<NodeId, MessageNumber>,
+}
+
+impl Consumers {
+    pub(crate) fn refresh(&mut self, node: NodeId, now: Instant) {
+        if self.last_poll.insert(node, now).is_none() {
+            self.cursors.clear();
+        }
+    }
+
+    pub(crate) fn remove(&mut self, node: NodeId) {
+        if self.last_poll.remove(&node).is_some() {
+            self.cursors.clear();
+        }
+    }
+
+    /// Removes nodes that stopped polling, except those still busy with earlier messages.
+    pub(crate) fn expire(&mut self, now: Instant, is_busy: impl Fn(NodeId) -> bool) {
+        let before = self.last_poll.len();
+        self.last_poll
+            .retain(|node, polled| now < *polled + CONSUMER_EXPIRY || is_busy(*node));
+        if self.last_poll.len() < before {
+            self.cursors.clear();
+        }
+    }
+
+    pub(crate) fn cursor(&self, node: NodeId) -> MessageNumber {
+        self.cursors.get(&node).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn max_cursor(&self) -> MessageNumber {
+        self.cursors.values().max().copied().unwrap_or_default()
+    }
+
+    /// Whether the polling node may have the message. A node that is not a consumer takes any.
+    pub(crate) fn is_assigned(&self, take: &Take, message: &Found<'_>) -> bool {
+        let is_consumer = self.last_poll.contains_key(&take.by.node);
+        let Some(affinity) = take.wish.affinity.filter(|_| is_consumer) else {
+            return true;
+        };
+        let publisher = Content::read(message.rest).and_then(|content| content.publisher);
+        let key = affinity.key(take.wish.group.as_str(), message.topic, publisher);
+        key.node(self.last_poll.keys().copied()) == Some(take.by.node)
+    }
+
+    /// Records a scan up to `end`. Returns an offset before which every message is dispatched.
+    pub(crate) fn advance(&mut self, node: NodeId, end: MessageNumber) -> MessageNumber {
+        if !self.last_poll.contains_key(&node) {
+            return end;
+        }
+        self.cursors.insert(node, end);
+        let cursors = self.last_poll.keys().map(|node| self.cursor(*node));
+        cursors.fold(end, MessageNumber::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_node_expires_unless_busy() {
+        let [active, silent] = [1, 2].map(NodeId::new);
+        let (start, end) = (MessageNumber::default(), MessageNumber::new(9));
+        let now = Instant::now();
+        let later = now + CONSUMER_EXPIRY;
+        let mut consumers = Consumers::default();
+        consumers.refresh(silent, now);
+        consumers.refresh(active, later);
+        consumers.expire(later, |_| true);
+        assert_eq!(consumers.advance(active, end), start);
+        assert_eq!(consumers.cursor(active), end);
+        consumers.expire(later, |_| false);
+        assert_eq!(consumers.cursor(active), start);
+        assert_eq!(consumers.advance(active, end), end);
+    }
+}

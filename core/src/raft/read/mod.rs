@@ -1,0 +1,4 @@
+//! (module documentation missing)
+
+pub(crate) mod reader;
+pub(crate) mod rounds;

@@ -1,0 +1,4 @@
+//! (module documentation missing)
+
+pub(crate) mod receiver;
+pub(crate) mod sender;

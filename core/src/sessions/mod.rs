@@ -1,0 +1,4 @@
+//! (module documentation missing)
+
+pub(crate) mod list;
+pub(crate) mod wills;

@@ -1,0 +1,152 @@
+//! The route table, partitioned by holder so that a node's routes can be dropped in one step.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use crate::ids::{Digest, Incarnation, NodeId};
+use crate::state::schema::{RouteKey, Routes};
+use crate::state::table::{Table, take_rows};
+use crate::topic::filter::TopicFilter;
+
+/// Memory of a route on a core, excluding its filter text.
+const ROUTE_BYTES: usize = 192;
+
+/// Has the same row order and digest as a single [`Table`] of all routes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RouteTable {
+    partitions: BTreeMap<NodeId, Partition>,
+    digest: Digest,
+    bytes: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Partition {
+    rows: Table<Routes>,
+    bytes: usize,
+}
+
+/// The filter counts twice: it is in the table and in the index.
+pub(crate) fn route_weight(filter: &TopicFilter) -> usize {
+    ROUTE_BYTES + 2 * filter.as_str().len()
+}
+
+impl RouteTable {
+    pub(crate) fn len(&self) -> usize {
+        self.partitions.values().map(|it| it.rows.len()).sum()
+    }
+
+    pub(crate) const fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    /// The sum of [`route_weight`] over all routes.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// See [`Table::own_key`].
+    pub(crate) fn own_key(&self, key: &RouteKey) -> Option<&RouteKey> {
+        self.partitions.get(&key.node)?.rows.own_key(key)
+    }
+
+    pub(crate) fn contains(&self, key: &RouteKey) -> bool {
+        self.own_key(key).is_some()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&RouteKey, &Incarnation)> {
+        self.partitions.values().flat_map(|it| it.rows.iter())
+    }
+
+    pub(crate) fn held_by(&self, node: NodeId) -> impl Iterator<Item = (&RouteKey, &Incarnation)> {
+        let partition = self.partitions.get(&node);
+        partition.into_iter().flat_map(|it| it.rows.iter())
+    }
+
+    pub(crate) fn insert(&mut self, key: RouteKey, incarnation: Incarnation) {
+        let partition = self.partitions.entry(key.node).or_default();
+        let (before, weight) = (partition.rows.digest(), route_weight(&key.filter));
+        if partition.rows.insert(key, incarnation).is_none() {
+            partition.bytes += weight;
+            self.bytes += weight;
+        }
+        self.digest = self.digest.without(before).with(partition.rows.digest());
+    }
+
+    pub(crate) fn remove(&mut self, key: &RouteKey) {
+        let Some(partition) = self.partitions.get_mut(&key.node) else {
+            return;
+        };
+        let (before, weight) = (partition.rows.digest(), route_weight(&key.filter));
+        if partition.rows.remove(key).is_some() {
+            partition.bytes -= weight;
+            self.bytes -= weight;
+        }
+        self.digest = self.digest.without(before).with(partition.rows.digest());
+        if partition.bytes == 0 {
+            self.partitions.remove(&key.node);
+        }
+    }
+
+    /// Detaches all routes of `node` without visiting them.
+    pub(crate) fn remove_holder(&mut self, node: NodeId) -> Option<Table<Routes>> {
+        let partition = self.partitions.remove(&node)?;
+        self.bytes -= partition.bytes;
+        self.digest = self.digest.without(partition.rows.digest());
+        Some(partition.rows)
+    }
+
+    /// See [`Table::rows_after`].
+    pub(crate) fn rows_after(
+        &self,
+        last: Option<&RouteKey>,
+        budget: usize,
+    ) -> Vec<(RouteKey, Incarnation)> {
+        let first = last.map_or(NodeId::new(0), |key| key.node);
+        let from = last.cloned().map_or(Bound::Unbounded, Bound::Excluded);
+        let partitions = self.partitions.range(first..);
+        let rows = partitions.flat_map(|(_, it)| it.rows.range((from.clone(), Bound::Unbounded)));
+        take_rows::<Routes>(rows, budget)
+    }
+
+    /// Asserts that the digest and the sizes agree with the rows.
+    pub(crate) fn validate(&self) {
+        let (mut digest, mut bytes) = (Digest::EMPTY, 0);
+        for partition in self.partitions.values() {
+            partition.rows.validate();
+            let weights = partition
+                .rows
+                .iter()
+                .map(|(key, _)| route_weight(&key.filter));
+            assert_eq!(partition.bytes, weights.sum::<usize>());
+            digest = digest.with(partition.rows.digest());
+            bytes += partition.bytes;
+        }
+        assert_eq!((self.digest, self.bytes), (digest, bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matches_a_single_table_after_a_holder_is_removed() {
+        let (mut routes, mut expected) = (RouteTable::default(), Table::<Routes>::default());
+        for number in 0..300_u64 {
+            let key = RouteKey {
+                node: NodeId::new(number % 3),
+                filter: TopicFilter::new(number.to_string()).unwrap(),
+            };
+            routes.insert(key.clone(), Incarnation::new(1));
+            if key.node != NodeId::new(1) {
+                expected.insert(key, Incarnation::new(1));
+            }
+        }
+        assert_eq!(routes.remove_holder(NodeId::new(1)).unwrap().len(), 100);
+        routes.validate();
+        assert_eq!(routes.digest(), expected.digest());
+        for last in expected.iter().map(|(key, _)| Some(key)).chain([None]) {
+            assert_eq!(routes.rows_after(last, 100), expected.rows_after(last, 100));
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! How large a command will be once encoded.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "sizes batches before they are proposed; `apply` must not use it"
+)]
+
+use crate::cluster::ban::BanSubject;
+use crate::cluster::candidate::Candidate;
+use crate::cluster::member::Member;
+use crate::cluster::token::TOKEN_KEY_BYTES;
+use crate::session::{Progress, SessionWish, SubscriptionWish};
+use crate::state::command::Command;
+
+/// Alignment and pointers of the values outside the command itself.
+const SLACK_BYTES: usize = 32;
+
+/// An upper bound of what a command adds to an encoded request: its own size
+/// in memory, which exceeds the archived one, and every byte it points to.
+pub fn command_bytes(command: &Command) -> usize {
+    size_of::<Command>() + 2 * SLACK_BYTES + heap_bytes(command)
+}
+
+fn heap_bytes(command: &Command) -> usize {
+    match command {
+        Command::Form { name, founders, .. } => {
+            name.as_str().len() + founders.iter().map(member_bytes).sum::<usize>()
+        }
+        Command::AddMember { candidate, .. } => candidate_bytes(candidate),
+        Command::MemberUp {
+            addresses, version, ..
+        } => addresses_bytes(addresses) + version.len(),
+        Command::MemberDown { .. }
+        | Command::GiveUp { .. }
+        | Command::RetireMember { .. }
+        | Command::RemoveMember { .. }
+        | Command::OfferWills { .. }
+        | Command::EndSessions
+        | Command::RevokeToken { .. } => 0,
+        Command::RemoveAuthority { renewed, .. } => size_of_val(renewed.as_slice()),
+        Command::CreateToken { .. } => TOKEN_KEY_BYTES,
+        Command::AddAuthority {
+            certificate, key, ..
+        } => certificate.len() + key.as_bytes().len(),
+        Command::AddRoute { filter } | Command::RemoveRoute { filter } => filter.as_str().len(),
+        Command::Claim { client, .. } | Command::Release { client, .. } => client.as_str().len(),
+        Command::Retain { topic, message, .. } => {
+            topic.as_str().len() + message.payload.len() + message.properties.len()
+        }
+        Command::ClearRetained { topic } => topic.as_str().len(),
+        Command::Ban { subject, ban } => subject_bytes(subject) + ban.reason.len(),
+        Command::Unban { subject } => subject_bytes(subject),
+        Command::SetSetting { key, value } => key.len() + value.len(),
+        Command::RemoveSetting { key } => key.len(),
+        Command::ClaimWithWill { client, will, .. } => client.as_str().len() + will.bytes(),
+        Command::TakeWill { client, .. } | Command::Kick { client } => client.as_str().len(),
+        Command::KeepMessages { messages, .. } => messages.len(),
+        Command::ReleaseIds { ids } => size_of_val(ids.as_slice()),
+        Command::FreeMessages { gone, ended, .. } => {
+            size_of_val(gone.as_slice()) + size_of_val(ended.as_slice())
+        }
+        Command::ClaimSession { client, wish } => {
+            client.as_str().len() + size_of::<SessionWish>() + wish.bytes()
+        }
+        Command::Subscribe { client, wish } => {
+            let filter = wish.subscription.filter.as_str();
+            client.as_str().len() + size_of::<SubscriptionWish>() + filter.len()
+        }
+        Command::Unsubscribe { client, filter, .. } => {
+            client.as_str().len() + filter.as_str().len()
+        }
+        Command::NoteProgress {
+            client, progress, ..
+        } => client.as_str().len() + size_of::<Progress>() + progress.bytes(),
+        Command::LeaveSession { client, .. } => client.as_str().len(),
+        Command::PassOver { sessions, .. } => {
+            let texts = sessions.iter().map(|(client, _)| client.as_str().len());
+            size_of_val(sessions.as_slice()) + texts.sum::<usize>()
+        }
+    }
+}
+
+fn member_bytes(member: &Member) -> usize {
+    size_of::<Member>()
+        + SLACK_BYTES
+        + member.name.as_str().len()
+        + member.version.len()
+        + addresses_bytes(&member.addresses)
+}
+
+fn candidate_bytes(candidate: &Candidate) -> usize {
+    size_of::<Candidate>()
+        + SLACK_BYTES
+        + candidate.name.as_str().len()
+        + candidate.version.len()
+        + addresses_bytes(&candidate.addresses)
+}
+
+fn addresses_bytes(addresses: &[String]) -> usize {
+    let bytes = |address: &String| size_of::<String>() + SLACK_BYTES + address.len();
+    addresses.iter().map(bytes).sum()
+}
+
+fn subject_bytes(subject: &BanSubject) -> usize {
+    SLACK_BYTES + subject.text().len()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::cluster::ClusterName;
+    use crate::cluster::authority::SecretKey;
+    use crate::cluster::ban::Ban;
+    use crate::cluster::candidate::Admission;
+    use crate::cluster::member::{Liveness, Roles};
+    use crate::cluster::node_name::NodeName;
+    use crate::cluster::token::TokenRole;
+    use crate::ids::{
+        ClusterId, Epoch, Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence,
+        SessionId, Timestamp, TokenId,
+    };
+    use crate::message_log::{PublishId, UnreleasedId};
+    use crate::protocol::wire;
+    use crate::retained::{Message, QoS, RetainedBound};
+    use crate::session::client_id::ClientId;
+    use crate::session::will::Will;
+    use crate::session::{Position, Subscription, SubscriptionTerms};
+    use crate::state::command::Request;
+    use crate::topic::filter::TopicFilter;
+    use crate::topic::name::TopicName;
+
+    const COPIES: usize = 500;
+
+    fn encoded_bytes(commands: Vec<Command>) -> usize {
+        let origin = Origin {
+            node: NodeId::new(1),
+            incarnation: Incarnation::new(1),
+        };
+        let sequence = Sequence::new(1);
+        wire::encode_request(&Request {
+            origin,
+            sequence,
+            commands,
+        })
+        .len()
+    }
+
+    fn commands(text: &str) -> Vec<Command> {
+        let filter = TopicFilter::new(text).unwrap();
+        let topic = TopicName::new(text).unwrap();
+        let client = ClientId::new(text).unwrap();
+        let subject = BanSubject::Client(client.clone());
+        let text = || text.to_owned();
+        let member = Member {
+            id: NodeId::new(1),
+            name: NodeName::new("a@b").unwrap(),
+            roles: Roles::Both,
+            key: [1; 32],
+            addresses: vec![text(), String::new(), text()],
+            version: text(),
+            election_slot: Some(0),
+            incarnation: Incarnation::new(1),
+            liveness: Liveness::Up,
+            retiring: false,
+        };
+        let candidate = Candidate {
+            id: member.id,
+            name: member.name.clone(),
+            roles: member.roles,
+            key: member.key,
+            addresses: member.addresses.clone(),
+            version: text(),
+        };
+        let form = Command::Form {
+            id: ClusterId::new(1),
+            name: ClusterName::new("c").unwrap(),
+            founders: vec![member.clone(), member.clone()],
+        };
+        let announce = Command::MemberUp {
+            incarnation: Incarnation::new(1),
+            addresses: member.addresses,
+            version: text(),
+        };
+        let id = PublishId {
+            unreleased: UnreleasedId {
+                session: SessionId::new(1),
+                packet: 1,
+            },
+            epoch: Epoch::new(Revision::new(1)),
+        };
+        let expected = Some(Epoch::new(Revision::new(1)));
+        let claim = Command::Claim {
+            client: client.clone(),
+            expected,
+        };
+        let message = Message {
+            qos: QoS::AtLeastOnce,
+            payload: text().into_bytes(),
+            properties: text().into_bytes(),
+            expires: Some(Timestamp::new(2)),
+        };
+        let ban = Ban {
+            reason: text(),
+            until: Some(Timestamp::new(1)),
+        };
+        let will = Will {
+            topic: topic.clone(),
+            message: message.clone(),
+            retain: true,
+            delay_s: 1,
+            expiry_s: Some(1),
+        };
+        vec![
+            form,
+            announce,
+            claim,
+            Command::Kick {
+                client: client.clone(),
+            },
+            Command::ClaimWithWill {
+                client,
+                will,
+                expected,
+            },
+            Command::AddMember {
+                candidate,
+                admission: Admission::Token(TokenId::new(1)),
+            },
+            Command::CreateToken {
+                id: TokenId::new(1),
+                role: TokenRole::Core,
+                key: [1; TOKEN_KEY_BYTES],
+                lifetime_ms: 1,
+            },
+            Command::AddAuthority {
+                serial: 1,
+                certificate: text().into_bytes(),
+                key: SecretKey::new(text().into_bytes()),
+            },
+            Command::AddRoute { filter },
+            Command::Retain {
+                topic: topic.clone(),
+                message,
+                within: RetainedBound::NONE,
+            },
+            Command::ClearRetained { topic },
+            Command::Ban {
+                subject: subject.clone(),
+                ban,
+            },
+            Command::Unban { subject },
+            Command::SetSetting {
+                key: text(),
+                value: text(),
+            },
+            Command::RemoveSetting { key: text() },
+            Command::RemoveAuthority {
+                serial: 1,
+                renewed: vec![NodeId::new(1); text().len()],
+            },
+            Command::KeepMessages {
+                view: Revision::new(1),
+                messages: text().into_bytes(),
+            },
+            Command::ReleaseIds {
+                ids: vec![id; text().len()],
+            },
+            Command::FreeMessages {
+                before: MessageNumber::new(1),
+                gone: vec![NodeId::new(1); text().len()],
+                ended: vec![SessionId::new(1); text().len()],
+            },
+            Command::RetireMember {
+                node: NodeId::new(1),
+                asked_by: NodeId::new(2),
+            },
+            Command::RemoveMember {
+                node: NodeId::new(1),
+            },
+        ]
+    }
+
+    fn of_sessions(text: &str) -> Vec<Command> {
+        let client = ClientId::new(text).unwrap();
+        let filter = TopicFilter::new(text).unwrap();
+        let epoch = Epoch::new(Revision::new(1));
+        let position = Position {
+            shard: 1,
+            next: MessageNumber::new(2),
+            sent: MessageNumber::new(2),
+            received: vec![MessageNumber::new(3); text.len()],
+        };
+        let subscription = Subscription {
+            filter: filter.clone(),
+            since: Revision::new(1),
+            terms: SubscriptionTerms {
+                qos: QoS::AtLeastOnce,
+                no_local: true,
+                retain_as_published: true,
+                was_logged: false,
+                id: 1,
+            },
+        };
+        vec![
+            Command::ClaimSession {
+                client: client.clone(),
+                wish: SessionWish {
+                    expected: Some(epoch),
+                    is_clean: true,
+                    expiry_s: 1,
+                    user: Some(text.to_owned()),
+                    will: None,
+                    positions: vec![position.clone(), position.clone()],
+                    is_known: false,
+                    is_urgent: false,
+                },
+            },
+            Command::Subscribe {
+                client: client.clone(),
+                wish: SubscriptionWish {
+                    epoch,
+                    subscription,
+                },
+            },
+            Command::Unsubscribe {
+                client: client.clone(),
+                epoch,
+                filter,
+            },
+            Command::NoteProgress {
+                client: client.clone(),
+                epoch,
+                progress: Progress {
+                    positions: vec![position.clone(), position],
+                    taken: vec![1; text.len()],
+                },
+            },
+            Command::PassOver {
+                shard: 1,
+                sessions: vec![(client.clone(), MessageNumber::new(7)); 3],
+                is_loss: true,
+            },
+            Command::LeaveSession {
+                client,
+                epoch,
+                expiry_s: Some(1),
+            },
+            Command::EndSessions,
+        ]
+    }
+
+    #[test]
+    fn no_command_is_larger_encoded_than_it_is_said_to_be() {
+        let empty = encoded_bytes(Vec::new());
+        for length in [1, 8, 9, 15, 16, 17, 100, 1_000] {
+            let text = "x".repeat(length);
+            for command in commands(&text).into_iter().chain(of_sessions(&text)) {
+                let said = command_bytes(&command);
+                let encoded = encoded_bytes(vec![command.clone(); COPIES]) - empty;
+                assert!(encoded <= said * COPIES, "{said} a copy of {command:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! (module documentation missing)
+
+pub mod filter;
+pub mod index;
+pub mod name;
