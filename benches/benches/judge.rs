@@ -8,10 +8,10 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_checkers::history::{self, Action, Answer, Entry, Event, Message, Phase, Receipt};
+use quorate_checkers::history::{self, Action, Entry, Event, Message, Phase, Receipt, Response};
 use quorate_checkers::promises::ALL;
 use quorate_checkers::rng::Rng;
-use quorate_checkers::story::Story;
+use quorate_checkers::story::IndexedHistory;
 
 const OPERATIONS: u64 = 100_000;
 const CLIENTS: u32 = 20;
@@ -29,7 +29,7 @@ fn main() {
         let began = Instant::now();
         let entries = history::read(&text[..]).unwrap();
         reads.push(began.elapsed());
-        let story = Story::of(&entries);
+        let story = IndexedHistory::of(&entries);
         for promise in ALL {
             let judgement = promise.judge(&story);
             assert!(
@@ -73,7 +73,7 @@ fn history() -> Vec<u8> {
         };
         add(now, Event::Invoke { operation, action });
         let session_present = false;
-        let answer = Answer::Entered { session_present };
+        let answer = Response::Entered { session_present };
         add(now, Event::Ok { operation, answer });
     }
     let subscribed = OPERATIONS * 2;
@@ -93,12 +93,12 @@ fn history() -> Vec<u8> {
         now,
         Event::Ok {
             operation: subscribed,
-            answer: Answer::Done,
+            answer: Response::Done,
         },
     );
     let mut value = String::new();
     // What each client waits for.
-    let mut open: Vec<Option<(u64, Answer)>> = vec![None; CLIENTS as usize];
+    let mut open: Vec<Option<(u64, Response)>> = vec![None; CLIENTS as usize];
     for operation in 0..OPERATIONS {
         now += rng.between(1, 50);
         let connection = rng.below(u64::from(CLIENTS)) as u32;
@@ -113,7 +113,7 @@ fn history() -> Vec<u8> {
             let action = Action::Read { connection, topic };
             add(now, Event::Invoke { operation, action });
             let message = value.clone();
-            open[connection as usize] = Some((operation, Answer::Retained { message }));
+            open[connection as usize] = Some((operation, Response::Retained { message }));
             continue;
         }
         value = format!("run.client{connection}.{operation}");
@@ -139,7 +139,7 @@ fn history() -> Vec<u8> {
                 duplicate: false,
             }),
         );
-        open[connection as usize] = Some((operation, Answer::Done));
+        open[connection as usize] = Some((operation, Response::Done));
     }
     add(now + 1, Event::Phase(Phase::Over));
     lines

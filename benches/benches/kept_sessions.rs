@@ -10,11 +10,11 @@ use std::time::Instant;
 
 use quorate_benches::counting_allocator::CountingAllocator;
 use quorate_benches::routes::RouteFeed;
-use quorate_model::ids::{Epoch, MessageNumber, Revision};
+use quorate_model::ids::{Epoch, Offset, Revision};
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::{
-    Position, SessionWish, Subscription, SubscriptionTerms, SubscriptionWish,
+    Cursor, SessionRequest, Subscription, SubscriptionParams, SubscriptionRequest,
 };
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -46,13 +46,13 @@ fn main() {
 /// A session as it is when its client has gone.
 fn leave_behind(feed: &mut RouteFeed, number: usize) {
     let client = ClientId::new(format!("dev-{number:08}")).unwrap();
-    let positions = (0..SHARDS).map(|shard| Position {
+    let positions = (0..SHARDS).map(|shard| Cursor {
         shard,
-        next: MessageNumber::new(1_000_000),
-        sent: MessageNumber::new(1_000_000),
+        next: Offset::new(1_000_000),
+        sent: Offset::new(1_000_000),
         received: Vec::new(),
     });
-    let wish = SessionWish {
+    let wish = SessionRequest {
         expected: None,
         is_clean: false,
         expiry_s: EXPIRY_S,
@@ -69,12 +69,12 @@ fn leave_behind(feed: &mut RouteFeed, number: usize) {
     let epoch = Epoch::new(feed.state().revision());
     let subscriptions = (0..SUBSCRIPTIONS).map(|topic| Command::Subscribe {
         client: client.clone(),
-        wish: SubscriptionWish {
+        wish: SubscriptionRequest {
             epoch,
             subscription: Subscription {
                 filter: TopicFilter::new(format!("dev/{client}/{topic}")).unwrap(),
                 since: Revision::default(),
-                terms: SubscriptionTerms {
+                terms: SubscriptionParams {
                     qos: QoS::AtLeastOnce,
                     no_local: false,
                     retain_as_published: false,

@@ -23,8 +23,9 @@ use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
 use quorate_transport::{
-    Authority, Caller, Credentials, Environment, Hello, NodeKey, PROTOCOLS, Parts, PeerDirectory,
-    PeerIdentity, Serve, Service, Subject, Transport, TransportConfig,
+    Caller, CertificateAuthority, Credentials, Environment, Hello, NodeKey, PROTOCOLS,
+    PeerDirectory, PeerIdentity, Serve, Service, Subject, Transport, TransportConfig,
+    TransportParts,
 };
 use tokio::runtime::Runtime;
 
@@ -76,7 +77,7 @@ impl Member {
 }
 
 fn start_members(folder: &Path) -> Vec<Member> {
-    let authority = Authority::make(CLUSTER, 1, now()).unwrap();
+    let authority = CertificateAuthority::make(CLUSTER, 1, now()).unwrap();
     let mut members: Vec<Member> = NODES
         .map(|id| {
             let folder = folder.join(format!("process{id}"));
@@ -94,7 +95,7 @@ fn start_members(folder: &Path) -> Vec<Member> {
     members
 }
 
-fn write_credentials(id: u64, authority: &Authority, folder: &Path) {
+fn write_credentials(id: u64, authority: &CertificateAuthority, folder: &Path) {
     let key = NodeKey::generate().unwrap();
     let node = NodeId::new(id);
     let identity = PeerIdentity {
@@ -201,7 +202,7 @@ fn start_transport(
     buffers.set_send_buffer_size(SOCKET_BUFFER_BYTES).unwrap();
     let address = socket.local_addr().unwrap().to_string();
     let environment = Environment::system(id);
-    let parts = Parts {
+    let parts = TransportParts {
         config: TransportConfig::default(),
         socket: environment.runtime.wrap_udp_socket(socket).unwrap(),
         environment,

@@ -18,9 +18,9 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
 use quorate_transport::{
-    Authority, Caller, Credentials, Environment, FlowReceiver, Hello, KnownPeer, NodeKey,
-    PROTOCOLS, Parts, PeerDirectory, PeerIdentity, Serve, Service, Subject, Transport,
-    TransportConfig,
+    Caller, CertificateAuthority, Credentials, Environment, Hello, KnownPeer, NodeKey,
+    OneWayReceiver, PROTOCOLS, PeerDirectory, PeerIdentity, Serve, Service, Subject, Transport,
+    TransportConfig, TransportParts,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -46,12 +46,12 @@ impl Serve for Peer {
         Box::pin(std::future::ready(request))
     }
 
-    fn receive(&self, _: KnownPeer, _: Service, flow: FlowReceiver) -> BoxFuture<'static, ()> {
+    fn receive(&self, _: KnownPeer, _: Service, flow: OneWayReceiver) -> BoxFuture<'static, ()> {
         Box::pin(count(flow, self.counted.clone()))
     }
 }
 
-async fn count(mut flow: FlowReceiver, counted: mpsc::Sender<usize>) {
+async fn count(mut flow: OneWayReceiver, counted: mpsc::Sender<usize>) {
     let mut frames = Vec::new();
     let mut sum = 0;
     while flow.receive(&mut frames).await.unwrap() > 0 {
@@ -63,7 +63,7 @@ async fn count(mut flow: FlowReceiver, counted: mpsc::Sender<usize>) {
 
 fn start_node(
     id: u64,
-    authority: &Authority,
+    authority: &CertificateAuthority,
     now: Timestamp,
     counted: mpsc::Sender<usize>,
 ) -> (Transport, Arc<PeerDirectory>, String) {
@@ -84,7 +84,7 @@ fn start_node(
     let private = rustls_pki_types::PrivatePkcs8KeyDer::from(key.bytes().to_vec());
     let trusted = vec![authority.certificate().clone()];
     let directory = Arc::<PeerDirectory>::default();
-    let transport = Transport::start(Parts {
+    let transport = Transport::start(TransportParts {
         config: TransportConfig::default(),
         socket: environment.runtime.wrap_udp_socket(socket).unwrap(),
         environment,
@@ -324,7 +324,7 @@ struct Ends {
 }
 
 async fn compare(wanted: Vec<String>) {
-    let authority = Authority::make(ClusterId::new(1), 1, now()).unwrap();
+    let authority = CertificateAuthority::make(ClusterId::new(1), 1, now()).unwrap();
     let (counter, counted) = mpsc::channel(1);
     let (one, directory, _) = start_node(1, &authority, now(), counter.clone());
     let (_two, _, address) = start_node(2, &authority, now(), counter);

@@ -17,12 +17,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_broker::{
-    AuthenticationConfig, Broker, BrokerConfig, Carrier, ControlPlane, Decided, Done,
-    ListenerConfig, Patience, SharedStrategy,
+    AuthenticationConfig, Broker, BrokerConfig, Committed, ControlPlane, ListenerConfig,
+    ListenerTransport, ProposalCallback, SharedStrategy, VisibilityWait,
 };
 use quorate_model::ids::{Epoch, Revision};
-use quorate_model::mutant::Planted;
-use quorate_model::retained::RetainedBound;
+use quorate_model::mutant::ActiveMutant;
+use quorate_model::retained::RetainedQuota;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
@@ -34,7 +34,7 @@ struct Yes {
 }
 
 impl ControlPlane for Yes {
-    fn propose(&self, commands: Vec<Command>, done: Done) {
+    fn propose(&self, commands: Vec<Command>, done: ProposalCallback) {
         let revision = Revision::new(self.revision.fetch_add(1, Ordering::Relaxed));
         let reply = |command| match command {
             Command::Claim { .. } | Command::ClaimWithWill { .. } => Reply::Claimed {
@@ -43,14 +43,14 @@ impl ControlPlane for Yes {
             _ => Reply::Done,
         };
         let replies = commands.into_iter().map(reply).collect();
-        done(Ok(Decided { revision, replies }));
+        done(Ok(Committed { revision, replies }));
     }
 
     fn view(&self, look: &mut dyn FnMut(&ClusterView)) {
         look(&self.view);
     }
 
-    fn when_heeded(&self, _: Revision, _: Patience, then: Box<dyn FnOnce(bool) + Send>) {
+    fn when_heeded(&self, _: Revision, _: VisibilityWait, then: Box<dyn FnOnce(bool) + Send>) {
         then(true);
     }
 }
@@ -65,7 +65,7 @@ fn main() {
         first_packet_timeout: Duration::from_secs(20),
         max_bytes_rate: None,
         max_messages_rate: None,
-        carrier: Carrier::TCP,
+        carrier: ListenerTransport::TCP,
     };
     let config = BrokerConfig {
         listeners: vec![listener],
@@ -73,14 +73,14 @@ fn main() {
         limits: Limits::default(),
         max_partial_packet_bytes: 1 << 30,
         max_sessions: 1_000_000,
-        retained_bound: RetainedBound::NONE,
+        retained_bound: RetainedQuota::NONE,
         shared_strategy: SharedStrategy::RoundRobin,
         keeps_qos_0: false,
         threads: std::thread::available_parallelism().map_or(1, Into::into),
         server_reference: None,
         hash_seed: 7,
         drain_timeout: Duration::from_secs(5),
-        planted: Planted::NOTHING,
+        planted: ActiveMutant::NOTHING,
     };
     let plane = Yes {
         view: ClusterView::new(7),

@@ -25,11 +25,11 @@ use quorate_model::topic::index::{FilterIndex, MatchCache};
 use quorate_mqtt::codec::frame::{Split, split};
 use quorate_mqtt::codec::{PublishHead, decode, decode_connect, encode, write_properties};
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::message::{Passing, SessionNumber, Traits};
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::packet::{Diagnostics, Packet, ReasonCodes, SubAck};
 use quorate_mqtt::session::{
-    Accepted, Arrival, Context, Delivery, Input, Opening, Outbox, Output, Session,
+    Accepted, ConnectParams, Context, Delivery, InboundPublish, Input, Outbox, Output, Session,
 };
 use quorate_mqtt::version::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -92,7 +92,7 @@ impl Outbox for Pending {
         encode(self.version, packet, &mut self.bytes);
     }
 
-    fn send_message(&mut self, head: &PublishHead<'_>, message: &Passing<'_>) {
+    fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         head.write(&mut self.bytes);
         self.bytes.extend_from_slice(message.payload);
     }
@@ -137,7 +137,7 @@ async fn greet(broker: Arc<Broker>, stream: TcpStream) {
         };
         let connect = decode_connect(frame).unwrap();
         let no_id = || ClientId::new("nobody").unwrap();
-        let opening = Opening::negotiate(&connect, &broker.limits, no_id).unwrap();
+        let opening = ConnectParams::negotiate(&connect, &broker.limits, no_id).unwrap();
         let version = connect.version;
         let mut output = Pending {
             version,
@@ -230,8 +230,8 @@ async fn write_all(broker: Arc<Broker>, client: Arc<Client>, mut writing: OwnedW
 }
 
 impl Broker {
-    fn now(&self) -> Moment {
-        Moment::from_millis(self.started.elapsed().as_millis() as u64)
+    fn now(&self) -> MonotonicTime {
+        MonotonicTime::from_millis(self.started.elapsed().as_millis() as u64)
     }
 
     fn context(&self) -> Context<'_> {
@@ -282,19 +282,19 @@ impl Broker {
     fn on_arrival(
         &self,
         publisher: &Client,
-        arrival: &Arrival<'_>,
+        arrival: &InboundPublish<'_>,
         cache: &mut MatchCache<Subscriber>,
     ) {
         let publish = &arrival.publish;
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: publish.qos,
             retain: false,
-            expires: Moment::NEVER,
+            expires: MonotonicTime::NEVER,
             publisher: None,
         };
         let mut properties = Vec::new();
         write_properties(&publish.properties, &mut properties);
-        let message = Passing::new(traits, arrival.topic(), &properties, publish.payload);
+        let message = MessageRef::new(traits, arrival.topic(), &properties, publish.payload);
         let router = self.router.read().unwrap();
         let receivers = cache.get_or_compute(&router, message.topic, |found| {
             router.for_each_match(message.topic, |all| found.extend_from_slice(all));

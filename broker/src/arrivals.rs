@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_model::ids::Revision;
-use quorate_model::retained::RetainedBound;
+use quorate_model::retained::RetainedQuota;
 use quorate_model::stable_hash::stable_hash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
-use quorate_mqtt::message::Passing;
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::moment::MonotonicTime;
 
 use crate::control_plane::ControlPlane;
 
@@ -28,7 +28,7 @@ const MOST_COMPARED: usize = 64;
 const MOST: usize = 65_536;
 
 #[derive(Debug, Default)]
-pub(crate) struct Arrivals {
+pub(crate) struct PendingRetained {
     /// How many have come.
     last: AtomicU64,
     /// Of how many topics the view lacks one.
@@ -51,7 +51,7 @@ struct Arrival {
     mark: Option<u64>,
     /// Of what was retained when it came.
     before: Option<Revision>,
-    until: Moment,
+    until: MonotonicTime,
 }
 
 /// What a view has for a topic.
@@ -61,14 +61,14 @@ struct Row {
     mark: Option<u64>,
 }
 
-impl Arrivals {
+impl PendingRetained {
     /// Has to be called while nobody can subscribe.
     pub(crate) fn note(
         &self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         control: &dyn ControlPlane,
-        within: RetainedBound,
-        now: Moment,
+        within: RetainedQuota,
+        now: MonotonicTime,
     ) {
         let Ok(topic) = TopicName::new(message.topic) else {
             return;
@@ -113,10 +113,10 @@ impl Arrivals {
     /// A client of this node publishes it: of a topic that is waited for, it is the last one now.
     pub(crate) fn note_own(
         &self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         control: &dyn ControlPlane,
-        within: RetainedBound,
-        now: Moment,
+        within: RetainedQuota,
+        now: MonotonicTime,
     ) {
         let lacks_any = self.lacking.load(Ordering::SeqCst) > 0;
         if lacks_any && TopicName::new(message.topic).is_ok_and(|topic| self.is_lacking(&topic)) {
@@ -130,7 +130,7 @@ impl Arrivals {
     }
 
     /// The number of the first that the view lacks; more than all others if it lacks none.
-    pub(crate) fn first_lacking(&self, control: &dyn ControlPlane, now: Moment) -> u64 {
+    pub(crate) fn first_lacking(&self, control: &dyn ControlPlane, now: MonotonicTime) -> u64 {
         while self.lacking.load(Ordering::SeqCst) > 0 {
             // Nobody may wait for the view and hold this: others have the view, and want this.
             let oldest = self.locked().oldest();
@@ -156,7 +156,7 @@ impl Arrivals {
         filter: &TopicFilter,
         since: u64,
         control: &dyn ControlPlane,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Option<u64> {
         if since < self.first_lacking(control, now) {
             return None;
@@ -177,7 +177,12 @@ impl Arrivals {
     }
 
     /// Whether the view still lacks that one.
-    pub(crate) fn is_awaited(&self, number: u64, control: &dyn ControlPlane, now: Moment) -> bool {
+    pub(crate) fn is_awaited(
+        &self,
+        number: u64,
+        control: &dyn ControlPlane,
+        now: MonotonicTime,
+    ) -> bool {
         let awaited = self.locked();
         let found = awaited.order.get(&number);
         let found = found.and_then(|topic| awaited.topics.get_key_value(topic));
@@ -192,7 +197,7 @@ impl Arrivals {
         topic: &TopicName,
         since: u64,
         control: &dyn ControlPlane,
-        now: Moment,
+        now: MonotonicTime,
     ) -> bool {
         let arrival = self.locked().topics.get(topic).copied();
         arrival.is_some_and(|it| it.number > since && !it.is_settled(row_of(topic, control), now))
@@ -222,7 +227,7 @@ impl Awaited {
 }
 
 impl Arrival {
-    fn is_settled(&self, row: Row, now: Moment) -> bool {
+    fn is_settled(&self, row: Row, now: MonotonicTime) -> bool {
         (row.revision != self.before && row.mark == self.mark) || now >= self.until
     }
 }
@@ -251,7 +256,7 @@ mod tests {
 
     #[test]
     fn one_is_settled_when_the_view_has_itself() {
-        let at = Moment::from_millis;
+        let at = MonotonicTime::from_millis;
         let arrival = |mark| Arrival {
             number: 1,
             mark,

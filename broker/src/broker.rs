@@ -11,13 +11,13 @@ use mio::{Poll, Waker};
 use socket2::SockRef;
 use thiserror::Error;
 
-use crate::authentication::{Doorkeeper, UserFileError};
+use crate::authentication::{Authenticator, UserFileError};
 use crate::config::{BrokerConfig, ListenerConfig};
 use crate::control_plane::ControlPlane;
 use crate::listener::{Listener, ListenerError};
-use crate::mailbox::{Mail, Mailbox};
+use crate::mailbox::{Mailbox, ReactorEvent};
 use crate::metrics::Metrics;
-use crate::neighbours::Neighbours;
+use crate::neighbours::Peers;
 use crate::quic::QuicListener;
 use crate::reactor::{Clock, ListenerSocket, Reactor, WAKER};
 use crate::seat::{MAX_REACTORS, ReactorNumber};
@@ -53,7 +53,7 @@ pub enum StartError {
 impl Broker {
     /// Whether a broker could start with that, as far as files go: users and certificates.
     pub fn check(config: &BrokerConfig) -> Result<(), StartError> {
-        Doorkeeper::new(&config.authentication)?;
+        Authenticator::new(&config.authentication)?;
         for listener in &config.listeners {
             Listener::new(listener.clone())?;
         }
@@ -62,16 +62,16 @@ impl Broker {
 
     /// Reads the users, binds all listeners and begins to serve, as the only node.
     pub fn start(config: BrokerConfig, control: Arc<dyn ControlPlane>) -> Result<Self, StartError> {
-        Self::start_among(config, control, Neighbours::default())
+        Self::start_among(config, control, Peers::default())
     }
 
     /// The same as one of several nodes.
     pub fn start_among(
         config: BrokerConfig,
         control: Arc<dyn ControlPlane>,
-        neighbours: Neighbours,
+        neighbours: Peers,
     ) -> Result<Self, StartError> {
-        let doorkeeper = Doorkeeper::new(&config.authentication)?;
+        let doorkeeper = Authenticator::new(&config.authentication)?;
         let mut listeners = Vec::new();
         let mut sockets = Vec::new();
         for (place, listener) in config.listeners.iter().enumerate() {
@@ -184,7 +184,7 @@ impl Broker {
             quic.accept_no_more();
         }
         for mailbox in &self.shared.mailboxes {
-            mailbox.put(Mail::Drain);
+            mailbox.put(ReactorEvent::Drain);
         }
         let mut result = Ok(());
         for thread in self.threads {

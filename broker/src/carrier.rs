@@ -4,7 +4,7 @@ use crate::tls::TlsConfig;
 
 /// Outermost first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Carrier {
+pub enum ListenerTransport {
     Stream {
         /// Each connection begins with the header of the PROXY protocol, which names
         /// the client. It is believed, so nobody but the proxy may reach the listener.
@@ -24,7 +24,7 @@ pub struct WebSocketConfig {
     pub max_message_bytes: u64,
 }
 
-impl Carrier {
+impl ListenerTransport {
     /// MQTT right on the socket.
     pub const TCP: Self = Self::Stream {
         proxy_protocol: false,

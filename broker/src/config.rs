@@ -5,12 +5,12 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_model::mutant::Planted;
-use quorate_model::retained::RetainedBound;
+use quorate_model::mutant::ActiveMutant;
+use quorate_model::retained::RetainedQuota;
 use quorate_model::routing::affinity::Affinity;
 use quorate_mqtt::limits::Limits;
 
-use crate::carrier::Carrier;
+use crate::carrier::ListenerTransport;
 
 #[derive(Clone, Debug)]
 pub struct BrokerConfig {
@@ -24,7 +24,7 @@ pub struct BrokerConfig {
     /// here and would leave one behind.
     pub max_sessions: usize,
     /// Of all nodes of the cluster together.
-    pub retained_bound: RetainedBound,
+    pub retained_bound: RetainedQuota,
     pub shared_strategy: SharedStrategy,
     /// Whether the message log has messages of QoS 0 for sessions as well. The same on all nodes.
     pub keeps_qos_0: bool,
@@ -37,7 +37,7 @@ pub struct BrokerConfig {
     pub hash_seed: u64,
     /// How long clients have to take their last words when the broker stops.
     pub drain_timeout: Duration,
-    pub planted: Planted,
+    pub planted: ActiveMutant,
 }
 
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ pub struct ListenerConfig {
     pub max_bytes_rate: Option<NonZeroU64>,
     /// PUBLISH in a second from one connection; what is above waits.
     pub max_messages_rate: Option<NonZeroU32>,
-    pub carrier: Carrier,
+    pub carrier: ListenerTransport,
 }
 
 /// Who may come in.

@@ -1,7 +1,7 @@
 //! What the data plane wants of the cluster. Both roles of a node fulfil it.
 
 use quorate_model::ids::Revision;
-use quorate_model::message_log::{Dealt, GroupWish, LogRead, Portion};
+use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
@@ -13,7 +13,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// caller proposed before, and then calls `done`, from any thread. `done` is called
     /// once for every call, in the order of the calls. While the cluster cannot decide, that
     /// takes as long as it takes.
-    fn propose(&self, commands: Vec<Command>, done: Done);
+    fn propose(&self, commands: Vec<Command>, done: ProposalCallback);
 
     /// Looks at what this node knows, under a lock: it must be quick.
     fn view(&self, look: &mut dyn FnMut(&ClusterView));
@@ -24,31 +24,31 @@ pub trait ControlPlane: Send + Sync + 'static {
     fn when_heeded(
         &self,
         revision: Revision,
-        patience: Patience,
+        patience: VisibilityWait,
         then: Box<dyn FnOnce(bool) + Send>,
     );
 
     /// Has the commands written to a shard of the message log, and then calls `done`, from any
     /// thread. For each shard there is one call at a time. Only for a view that says how the log
     /// is divided.
-    fn write_log(&self, _shard: u8, _commands: Vec<Command>, done: Done) {
+    fn write_log(&self, _shard: u8, _commands: Vec<Command>, done: ProposalCallback) {
         done(Err(no_log()));
     }
 
     /// Reads what has come to a shard, and then calls `done`, from any thread.
-    fn read_log(&self, _read: LogRead, done: ReadDone) {
+    fn read_log(&self, _read: LogRead, done: ReadCallback) {
         done(Err(no_log()));
     }
 
     /// Asks for messages of a group that has members here, and then calls `done`, from any thread.
-    fn take_for_group(&self, _wish: GroupWish, done: DealtDone) {
+    fn take_for_group(&self, _wish: GroupFetch, done: AssignmentCallback) {
         done(Err(no_log()));
     }
 }
 
 /// How long nodes are waited for that do not heed what was decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Patience {
+pub enum VisibilityWait {
     /// For a moment, as configured.
     Brief,
     /// Until the cluster gives them up.
@@ -62,17 +62,17 @@ fn no_log() -> Unavailable {
 }
 
 /// Takes what was read.
-pub type ReadDone = Box<dyn FnOnce(Result<Portion, Unavailable>) + Send>;
+pub type ReadCallback = Box<dyn FnOnce(Result<MessageBatch, Unavailable>) + Send>;
 
 /// Takes what there is for a group. None if the log has nothing for it.
-pub type DealtDone = Box<dyn FnOnce(Result<Option<Dealt>, Unavailable>) + Send>;
+pub type AssignmentCallback = Box<dyn FnOnce(Result<Option<Assignment>, Unavailable>) + Send>;
 
 /// Takes what became of the commands.
-pub type Done = Box<dyn FnOnce(Result<Decided, Unavailable>) + Send>;
+pub type ProposalCallback = Box<dyn FnOnce(Result<Committed, Unavailable>) + Send>;
 
 /// The commands took effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Decided {
+pub struct Committed {
     pub revision: Revision,
     /// One for each command.
     pub replies: Vec<Reply>,

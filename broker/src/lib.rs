@@ -37,11 +37,14 @@ pub mod websocket;
 
 pub use authentication::{LineFault, TextFault, UserFileError, UserLineError, user_line};
 pub use broker::{Broker, StartError};
-pub use carrier::{Carrier, WebSocketConfig};
+pub use carrier::{ListenerTransport, WebSocketConfig};
 pub use config::{AuthenticationConfig, BrokerConfig, ListenerConfig, SharedStrategy};
-pub use control_plane::{ControlPlane, DealtDone, Decided, Done, Patience, ReadDone, Unavailable};
+pub use control_plane::{
+    AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, Unavailable,
+    VisibilityWait,
+};
 pub use listener::ListenerError;
 pub use metrics::Metrics;
-pub use neighbours::{Neighbours, Tenure};
+pub use neighbours::{Peers, ServingLease};
 pub use tls::{CertificateError, ClientCertificates, TlsConfig, TlsVersion};
-pub use turns::Turns;
+pub use turns::SteppedBroker;

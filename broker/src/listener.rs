@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 use thiserror::Error;
 
 use crate::carrier::WebSocketConfig;
 use crate::config::ListenerConfig;
-use crate::connection::{LayersPlan, Pace};
+use crate::connection::{LayersPlan, RateLimiter};
 use crate::tls::{CertificateError, ReloadableTls};
 
 #[derive(Debug)]
@@ -72,14 +72,14 @@ impl Listener {
     }
 
     /// For a new connection.
-    pub(crate) fn layers(&self, now: Moment) -> LayersPlan {
+    pub(crate) fn layers(&self, now: MonotonicTime) -> LayersPlan {
         let config = &self.config;
         let tls = self.tls.as_ref().filter(|_| self.has_handshake());
         LayersPlan {
             has_proxy_protocol: config.carrier.has_proxy_protocol(),
             tls: tls.map(ReloadableTls::current),
             websocket: self.websocket.clone(),
-            pace: Pace::new(config.max_bytes_rate, config.max_messages_rate, now),
+            pace: RateLimiter::new(config.max_bytes_rate, config.max_messages_rate, now),
         }
     }
 

@@ -6,33 +6,33 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mio::Waker;
 use quorate_model::ids::Epoch;
-use quorate_model::message_log::{Dealt, Portion};
+use quorate_model::message_log::{Assignment, MessageBatch};
 use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::{Message, SessionNumber};
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 use tokio::sync::mpsc;
 
 use crate::banned::Banned;
 use crate::connection::{Connection, ConnectionKey, Socket};
-use crate::message_log::{LogWaiter, Round};
-use crate::neighbours::{Orphans, Outstanding, Received};
-use crate::proposals::Answer;
+use crate::message_log::{LogWaiter, TailBatch};
+use crate::neighbours::{PendingAckId, Received, UnackedBatch};
+use crate::proposals::ProposalResult;
 use crate::routing::Target;
 
 /// With more than that in messages, it is not filled further.
 const CROWDED_BYTES: usize = 8 * 1024 * 1024;
 
 #[derive(Debug)]
-pub(crate) enum Mail {
+pub(crate) enum ReactorEvent {
     /// What the cluster decided of what this reactor asked for.
-    Decided(Vec<Answer>),
+    Decided(Vec<ProposalResult>),
     /// The cluster answered something else than what it was asked.
     Mismatch { commands: usize, replies: usize },
     /// Messages of another reactor's clients.
-    Parcels(Vec<Parcel>),
+    Parcels(Vec<Dispatch>),
     /// A client whose place is here.
     Arrived(Box<Connection>),
     /// There is room where there was none: for proposals, or for parcels.
@@ -43,13 +43,13 @@ pub(crate) enum Mail {
         user: Option<Arc<str>>,
     },
     /// A connection that is the reactor's from now on.
-    Newcomer(Newcomer),
+    Newcomer(AcceptedSocket),
     /// What another node has sent.
     Received(Received),
     /// Some other node has what these wait for.
-    Accepted(Vec<Outstanding>),
+    Accepted(Vec<PendingAckId>),
     /// What a node had not accepted that is gone.
-    Orphans(Vec<Orphans>),
+    Orphans(Vec<UnackedBatch>),
     /// What the message log has, or nobody knows whether it has.
     Logged {
         waiters: Vec<LogWaiter>,
@@ -58,18 +58,18 @@ pub(crate) enum Mail {
     /// It is known where the message log ends.
     LogEnds,
     /// What has come to a shard of the message log for sessions that read along.
-    Found(Arc<Round>),
+    Found(Arc<TailBatch>),
     /// The response to a catch-up read; `None` if the read failed.
     CatchUp {
         shard: u8,
-        response: Option<Portion>,
+        response: Option<MessageBatch>,
     },
     /// What there is for the members of a group out of a shard. None without an answer, and with none
     /// if the log has nothing for the group.
     Dealt {
         group: TopicFilter,
         shard: u8,
-        dealt: Option<Option<Dealt>>,
+        dealt: Option<Option<Assignment>>,
     },
     /// The group has a member more whose client is there.
     Member(TopicFilter),
@@ -112,7 +112,7 @@ pub(crate) enum Mail {
     Drain,
 }
 
-impl Mail {
+impl ReactorEvent {
     /// Whether it is what the message log has for sessions that the cluster keeps.
     pub(crate) const fn is_for_kept_sessions(&self) -> bool {
         matches!(self, Self::Found(_) | Self::CatchUp { .. })
@@ -121,13 +121,13 @@ impl Mail {
 
 /// A message on its way to another reactor.
 #[derive(Debug)]
-pub(crate) struct Parcel {
+pub(crate) struct Dispatch {
     pub(crate) message: Arc<Message>,
-    pub(crate) to: Addressee,
+    pub(crate) to: Recipient,
 }
 
 #[derive(Debug)]
-pub(crate) enum Addressee {
+pub(crate) enum Recipient {
     /// All sessions there that want it.
     Subscribers,
     /// The member of a group.
@@ -139,13 +139,13 @@ pub(crate) enum Addressee {
 }
 
 #[derive(Debug)]
-pub(crate) struct Newcomer {
+pub(crate) struct AcceptedSocket {
     /// The place of its listener among the configured ones.
     pub(crate) listener: usize,
     pub(crate) socket: Socket,
     pub(crate) peer: SocketAddr,
     /// When its CONNECT has to have come.
-    pub(crate) until: Moment,
+    pub(crate) until: MonotonicTime,
 }
 
 /// Bounded by what its senders may have under way.
@@ -157,13 +157,13 @@ pub(crate) struct Mailbox {
 
 #[derive(Debug, Default)]
 struct Contents {
-    mail: VecDeque<Mail>,
+    mail: VecDeque<ReactorEvent>,
     parcel_bytes: usize,
 }
 
 /// What was in a mailbox.
-pub(crate) struct Taken {
-    pub(crate) mail: VecDeque<Mail>,
+pub(crate) struct MailboxBatch {
+    pub(crate) mail: VecDeque<ReactorEvent>,
     /// Whether senders wait until there is room.
     pub(crate) was_crowded: bool,
 }
@@ -176,18 +176,18 @@ impl Mailbox {
         }
     }
 
-    pub(crate) fn put(&self, mail: Mail) {
+    pub(crate) fn put(&self, mail: ReactorEvent) {
         self.put_weighing(mail, 0);
     }
 
     /// Says whether the sender has to wait until there is room again.
-    pub(crate) fn put_parcels(&self, parcels: Vec<Parcel>, bytes: usize) -> bool {
-        self.put_weighing(Mail::Parcels(parcels), bytes)
+    pub(crate) fn put_parcels(&self, parcels: Vec<Dispatch>, bytes: usize) -> bool {
+        self.put_weighing(ReactorEvent::Parcels(parcels), bytes)
     }
 
     /// Wakes the reactor only if the mailbox was empty: whoever fills it further knows
     /// that somebody has.
-    pub(crate) fn put_weighing(&self, mail: Mail, bytes: usize) -> bool {
+    pub(crate) fn put_weighing(&self, mail: ReactorEvent, bytes: usize) -> bool {
         let (was_empty, is_crowded) = {
             let mut contents = self.lock();
             contents.mail.push_back(mail);
@@ -210,9 +210,9 @@ impl Mailbox {
         self.lock().is_crowded()
     }
 
-    pub(crate) fn take(&self) -> Taken {
+    pub(crate) fn take(&self) -> MailboxBatch {
         let contents = std::mem::take(&mut *self.lock());
-        Taken {
+        MailboxBatch {
             was_crowded: contents.is_crowded(),
             mail: contents.mail,
         }
@@ -234,21 +234,21 @@ impl Contents {
 mod tests {
     use mio::{Poll, Token};
     use quorate_model::retained::QoS;
-    use quorate_mqtt::message::Traits;
-    use quorate_mqtt::moment::Moment;
+    use quorate_mqtt::message::MessageMeta;
+    use quorate_mqtt::moment::MonotonicTime;
 
     use super::*;
 
-    fn parcels() -> Vec<Parcel> {
-        let traits = Traits {
+    fn parcels() -> Vec<Dispatch> {
+        let traits = MessageMeta {
             qos: QoS::AtMostOnce,
             retain: false,
-            expires: Moment::NEVER,
+            expires: MonotonicTime::NEVER,
             publisher: None,
         };
-        vec![Parcel {
+        vec![Dispatch {
             message: Arc::new(Message::new(traits, "t", &[], b"")),
-            to: Addressee::Subscribers,
+            to: Recipient::Subscribers,
         }]
     }
 
@@ -258,7 +258,7 @@ mod tests {
         let mailbox = Mailbox::new(Waker::new(poll.registry(), Token(0)).unwrap());
         assert!(!mailbox.put_parcels(parcels(), CROWDED_BYTES - 1));
         assert!(mailbox.put_parcels(parcels(), 1));
-        mailbox.put(Mail::Room);
+        mailbox.put(ReactorEvent::Room);
         let taken = mailbox.take();
         assert!(taken.was_crowded);
         assert_eq!(taken.mail.len(), 3);

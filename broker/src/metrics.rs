@@ -39,16 +39,16 @@ pub struct Metrics {
 
 /// A detour that is counted while this lives.
 #[derive(Debug)]
-pub(crate) struct Detour(Arc<Metrics>);
+pub(crate) struct RelayGuard(Arc<Metrics>);
 
-impl Detour {
+impl RelayGuard {
     pub(crate) fn begin(metrics: &Arc<Metrics>) -> Self {
         metrics.detours.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(metrics))
     }
 }
 
-impl Drop for Detour {
+impl Drop for RelayGuard {
     fn drop(&mut self) {
         self.0.detours.fetch_sub(1, Ordering::Relaxed);
     }
@@ -57,14 +57,14 @@ impl Drop for Detour {
 /// What one reactor has counted in a turn: many messages, and one look at what all
 /// reactors count together.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct LocalCounters {
     pub(crate) published: u64,
     pub(crate) delivered: u64,
     pub(crate) received: u64,
     pub(crate) forwarded: u64,
 }
 
-impl Tally {
+impl LocalCounters {
     pub(crate) fn add_to(&mut self, metrics: &Metrics) {
         let Self {
             published,

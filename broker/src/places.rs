@@ -6,7 +6,7 @@ const CHUNK: usize = 256;
 /// A vector whose freed places are used again, and that grows by pieces: many thousand
 /// values never move, and never take twice the room for a moment.
 #[derive(Debug)]
-pub(crate) struct Places<T> {
+pub(crate) struct Slab<T> {
     chunks: Vec<Vec<Place<T>>>,
     /// The place that was freed last.
     free: Option<u32>,
@@ -20,7 +20,7 @@ enum Place<T> {
     Free(Option<u32>),
 }
 
-impl<T> Places<T> {
+impl<T> Slab<T> {
     pub(crate) const fn new() -> Self {
         Self {
             chunks: Vec::new(),
@@ -128,13 +128,13 @@ impl<T> Places<T> {
     }
 }
 
-impl<T> Default for Places<T> {
+impl<T> Default for Slab<T> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<T> std::ops::Index<u32> for Places<T> {
+impl<T> std::ops::Index<u32> for Slab<T> {
     type Output = T;
 
     fn index(&self, place: u32) -> &T {
@@ -143,7 +143,7 @@ impl<T> std::ops::Index<u32> for Places<T> {
     }
 }
 
-impl<T> std::ops::IndexMut<u32> for Places<T> {
+impl<T> std::ops::IndexMut<u32> for Slab<T> {
     fn index_mut(&mut self, place: u32) -> &mut T {
         self.get_mut(place)
             .unwrap_or_else(|| panic!("nothing is at {place}"))
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn values_never_move() {
-        let mut places = Places::new();
+        let mut places = Slab::new();
         places.insert(0);
         let first: *const i32 = &raw const places[0];
         for value in 1..10_000 {
@@ -174,7 +174,7 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_a_map(steps in prop::collection::vec(any::<(bool, u16)>(), 0..2_000)) {
-            let mut places = Places::new();
+            let mut places = Slab::new();
             let mut map = BTreeMap::new();
             for (removes, value) in steps {
                 let some = map.keys().nth(usize::from(value) % map.len().max(1)).copied();

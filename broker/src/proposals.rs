@@ -15,16 +15,16 @@ use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::session::Ticket;
+use quorate_mqtt::session::AckToken;
 use tokio::sync::mpsc;
 
 use crate::connection::ConnectionKey;
-use crate::control_plane::Patience;
-use crate::neighbours::Outstanding;
-use crate::reactor::{DueWill, LogTurn, Unsubscription};
+use crate::control_plane::VisibilityWait;
+use crate::neighbours::PendingAckId;
+use crate::reactor::{AppendSlot, DueWill, Unsubscription};
 use crate::seat::ReactorNumber;
 use crate::session_table::SessionKey;
-use crate::undecided::Undecided;
+use crate::undecided::InFlightCommands;
 
 /// Proposals that are on their way: enough that one is made while another is committed,
 /// and few, so that what is gathered meanwhile goes together.
@@ -57,11 +57,11 @@ pub(crate) struct Proposals {
     under_way: AtomicUsize,
     is_full: AtomicBool,
     /// Messages to be retained, or not any longer.
-    retains: Undecided<TopicName>,
+    retains: InFlightCommands<TopicName>,
     /// Routes that are wanted, until whoever asked has acted on the answer. Hashes, for
     /// there may be very many: a route that is taken for another one is asked for once
     /// more, and no harm is done.
-    routes: Undecided<RouteHash>,
+    routes: InFlightCommands<RouteHash>,
     hasher: RandomState,
 }
 
@@ -87,14 +87,14 @@ struct Wish {
 #[derive(Debug)]
 pub(crate) struct Waiter {
     pub(crate) reactor: ReactorNumber,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: Continuation,
     /// That of a retained message: others depend on whether it is decided.
     topic: Option<TopicName>,
 }
 
 /// What the answer is for, in the terms of the reactor that waits.
 #[derive(Debug)]
-pub(crate) enum Purpose {
+pub(crate) enum Continuation {
     Nothing,
     Claim {
         connection: ConnectionKey,
@@ -142,17 +142,17 @@ pub(crate) enum Purpose {
     /// A message to be retained.
     Retain {
         /// Its place among the messages that are to be logged.
-        to_log: Option<LogTurn>,
+        to_log: Option<AppendSlot>,
         /// If that waits for an answer.
         publisher: Option<Publisher>,
         /// None if there is no other node.
-        told: Option<Box<Told>>,
+        told: Option<Box<ForwardedTo>>,
     },
 }
 
 /// The nodes that have got a message before it was retained.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct ForwardedTo {
     pub(crate) topic: TopicName,
     /// Tells the payload from others; none if nothing is to be retained any longer.
     pub(crate) mark: Option<u64>,
@@ -164,26 +164,26 @@ pub(crate) struct Told {
 pub(crate) struct Publisher {
     pub(crate) session: SessionKey,
     pub(crate) number: SessionNumber,
-    pub(crate) ticket: Ticket,
+    pub(crate) ticket: AckToken,
     /// Whether anybody got the message.
     pub(crate) is_matched: bool,
     /// Other nodes have to accept it as well.
-    pub(crate) outstanding: Option<Outstanding>,
+    pub(crate) outstanding: Option<PendingAckId>,
 }
 
-impl Purpose {
+impl Continuation {
     /// How long other nodes are waited for, if they have to know what was decided before the
     /// client is told.
-    pub(crate) fn patience(&self) -> Option<Patience> {
+    pub(crate) fn patience(&self) -> Option<VisibilityWait> {
         match self {
             // A node that does not know of it acknowledges messages that nobody keeps for it.
             Self::Subscription {
                 is_logged: true, ..
-            } => Some(Patience::Lasting),
-            Self::Route { .. } | Self::Subscription { .. } => Some(Patience::Brief),
-            Self::Claim { takes_over, .. } => takes_over.then_some(Patience::Brief),
+            } => Some(VisibilityWait::Lasting),
+            Self::Route { .. } | Self::Subscription { .. } => Some(VisibilityWait::Brief),
+            Self::Claim { takes_over, .. } => takes_over.then_some(VisibilityWait::Brief),
             // Whoever subscribes after the acknowledgement gets no older message, wherever.
-            Self::Retain { publisher, .. } => publisher.is_some().then_some(Patience::Brief),
+            Self::Retain { publisher, .. } => publisher.is_some().then_some(VisibilityWait::Brief),
             Self::Nothing
             | Self::Reclaim { .. }
             | Self::Will(_)
@@ -196,8 +196,8 @@ impl Purpose {
 
 /// What became of a command.
 #[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) purpose: Purpose,
+pub(crate) struct ProposalResult {
+    pub(crate) purpose: Continuation,
     /// None if nobody knows.
     pub(crate) reply: Option<Reply>,
     /// Of the entry that it is in.
@@ -205,7 +205,7 @@ pub(crate) struct Answer {
 }
 
 impl Proposals {
-    pub(crate) fn add(&self, command: Command, reactor: ReactorNumber, purpose: Purpose) {
+    pub(crate) fn add(&self, command: Command, reactor: ReactorNumber, purpose: Continuation) {
         let cost = match command {
             Command::Subscribe { .. } | Command::Unsubscribe { .. } => SUBSCRIPTION_COST,
             Command::ClaimSession { .. } => SESSION_CLAIM_COST,
@@ -220,7 +220,7 @@ impl Proposals {
         command: Command,
         cost: usize,
         reactor: ReactorNumber,
-        purpose: Purpose,
+        purpose: Continuation,
     ) {
         let bytes = command_bytes(&command);
         let topic = match &command {
@@ -363,7 +363,7 @@ mod tests {
     }
 
     fn propose(proposals: &Proposals, command: Command) {
-        proposals.add(command, ReactorNumber::new(0), Purpose::Nothing);
+        proposals.add(command, ReactorNumber::new(0), Continuation::Nothing);
     }
 
     /// Takes all that may be taken; returns the commands of each proposal, and whether
@@ -419,7 +419,7 @@ mod tests {
         let clear = |text: &str| Command::ClearRetained { topic: topic(text) };
         let retain = |text: &str| Waiter {
             reactor: ReactorNumber::new(0),
-            purpose: Purpose::Retain {
+            purpose: Continuation::Retain {
                 to_log: None,
                 publisher: None,
                 told: None,
@@ -464,7 +464,7 @@ mod tests {
                 epoch: quorate_model::ids::Epoch::new(Revision::new(1)),
             };
             let cost = release_cost(50, 5_000);
-            proposals.add_with_cost(release, cost, ReactorNumber::new(0), Purpose::Nothing);
+            proposals.add_with_cost(release, cost, ReactorNumber::new(0), Continuation::Nothing);
         }
         assert!(!proposals.is_full());
         let mut released = 0;

@@ -2,19 +2,19 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 
 const PAUSE_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct Remark {
+pub(crate) struct LogThrottle {
     /// In milliseconds, when it may be made again.
     not_before: AtomicU64,
 }
 
-impl Remark {
+impl LogThrottle {
     /// Whether it is to be made now, by whoever asks: true once in a while.
-    pub(crate) fn is_due(&self, now: Moment) -> bool {
+    pub(crate) fn is_due(&self, now: MonotonicTime) -> bool {
         let not_before = self.not_before.load(Ordering::Relaxed);
         if now.millis() < not_before {
             return false;
@@ -33,8 +33,8 @@ mod tests {
 
     #[test]
     fn a_remark_is_made_once_in_a_while() {
-        let remark = Remark::default();
-        let at = |millis| remark.is_due(Moment::from_millis(millis));
+        let remark = LogThrottle::default();
+        let at = |millis| remark.is_due(MonotonicTime::from_millis(millis));
         assert_eq!([at(0), at(0), at(59_999)], [true, false, false]);
         assert_eq!([at(60_000), at(60_001)], [true, false]);
     }

@@ -17,7 +17,7 @@ const MOST_PASSED: usize = 1_000;
 /// stay where they are until there is room for them, so a subscription to everything costs
 /// nothing.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Replay {
+pub(crate) struct RetainedCursor {
     pub(crate) qos: QoS,
     pub(crate) subscription_id: Option<NonZeroU32>,
     /// The last topic that was looked at.
@@ -34,7 +34,7 @@ pub(crate) struct Replay {
     pub(crate) passed: u64,
 }
 
-impl Replay {
+impl RetainedCursor {
     /// Whether the message comes out of the message log.
     pub(crate) fn leaves_to_log(&self, retained: &Retained) -> bool {
         let is_logged = self.logged_since > Revision::default();
@@ -47,14 +47,14 @@ impl Replay {
 /// Messages to be retained that a client has got as they were published, while it waited for
 /// those of before: it need not get them twice.
 #[derive(Debug, Default)]
-pub(crate) struct Passed {
+pub(crate) struct DeliveredLive {
     last: u64,
     /// The last one of each topic, with what tells its payload from others. The topic may be
     /// long, so there is only what tells it from others.
     topics: BTreeMap<u64, (u64, u64)>,
 }
 
-impl Passed {
+impl DeliveredLive {
     pub(crate) fn note(&mut self, topic: &str, payload: &[u8]) {
         let topic = mark_of(topic.as_bytes());
         if self.topics.len() < MOST_PASSED || self.topics.contains_key(&topic) {
@@ -74,17 +74,17 @@ impl Passed {
     }
 
     /// Whether the client has had that message since `replay` began.
-    pub(crate) fn has(&self, topic: &TopicName, payload: &[u8], replay: &Replay) -> bool {
+    pub(crate) fn has(&self, topic: &TopicName, payload: &[u8], replay: &RetainedCursor) -> bool {
         let passed = self.since(topic, replay);
         passed.is_some_and(|mark| mark == mark_of(payload))
     }
 
     /// Whether it has had any of that topic.
-    pub(crate) fn has_any(&self, topic: &TopicName, replay: &Replay) -> bool {
+    pub(crate) fn has_any(&self, topic: &TopicName, replay: &RetainedCursor) -> bool {
         self.since(topic, replay).is_some()
     }
 
-    fn since(&self, topic: &TopicName, replay: &Replay) -> Option<u64> {
+    fn since(&self, topic: &TopicName, replay: &RetainedCursor) -> Option<u64> {
         let passed = self.topics.get(&mark_of(topic.as_str().as_bytes()));
         let passed = passed.filter(|(number, _)| *number > replay.passed);
         passed.map(|(_, mark)| *mark)
@@ -94,18 +94,18 @@ impl Passed {
 /// All that a session is waiting for. Whoever subscribes again begins again, and holds no
 /// more than there are filters.
 #[derive(Debug, Default)]
-pub(crate) struct Replays {
+pub(crate) struct RetainedCursors {
     /// Most sessions wait for one, for which the first node of a tree would take many
     /// times the room.
-    current: Option<(TopicFilter, Replay)>,
-    others: BTreeMap<TopicFilter, Replay>,
-    pub(crate) passed: Passed,
+    current: Option<(TopicFilter, RetainedCursor)>,
+    others: BTreeMap<TopicFilter, RetainedCursor>,
+    pub(crate) passed: DeliveredLive,
     /// It has its turn when there is time.
     pub(crate) is_scheduled: bool,
 }
 
-impl Replays {
-    pub(crate) fn insert(&mut self, filter: TopicFilter, mut replay: Replay) {
+impl RetainedCursors {
+    pub(crate) fn insert(&mut self, filter: TopicFilter, mut replay: RetainedCursor) {
         replay.passed = self.passed.last;
         match &mut self.current {
             None => self.current = Some((filter, replay)),
@@ -117,7 +117,9 @@ impl Replays {
     }
 
     /// The one that goes on until it is removed.
-    pub(crate) fn current(&mut self) -> Option<(&TopicFilter, &mut Replay, &Passed)> {
+    pub(crate) fn current(
+        &mut self,
+    ) -> Option<(&TopicFilter, &mut RetainedCursor, &DeliveredLive)> {
         let (filter, replay) = self.current.as_mut()?;
         Some((filter, replay, &self.passed))
     }
@@ -152,8 +154,8 @@ mod tests {
         TopicFilter::new(number.to_string()).unwrap()
     }
 
-    fn replay(id: u32) -> Replay {
-        Replay {
+    fn replay(id: u32) -> RetainedCursor {
+        RetainedCursor {
             qos: QoS::AtMostOnce,
             subscription_id: NonZeroU32::new(id),
             after: None,
@@ -167,12 +169,12 @@ mod tests {
 
     #[test]
     fn what_has_passed_is_known_to_those_who_had_begun() {
-        let mut replays = Replays::default();
+        let mut replays = RetainedCursors::default();
         replays.insert(filter(1), replay(1));
         let [topic, other] = ["t", "u"].map(|name| TopicName::new(name).unwrap());
         replays.passed.note("t", b"1");
         replays.insert(filter(2), replay(2));
-        let has = |replays: &mut Replays, topic, payload| {
+        let has = |replays: &mut RetainedCursors, topic, payload| {
             let (_, replay, passed) = replays.current().unwrap();
             passed.has(topic, payload, replay)
         };
@@ -190,7 +192,7 @@ mod tests {
         fn each_filter_waits_once_as_it_was_last_subscribed_to(
             steps in prop::collection::vec((0_u8..8, 0_u32..3), 0..40),
         ) {
-            let mut replays = Replays::default();
+            let mut replays = RetainedCursors::default();
             let mut expected = BTreeMap::new();
             for (number, step) in steps {
                 match step {

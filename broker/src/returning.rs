@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use quorate_model::ids::{MessageNumber, Timestamp};
+use quorate_model::ids::{Offset, Timestamp};
 use quorate_mqtt::message::Message;
-use quorate_mqtt::moment::Moment;
-use quorate_mqtt::session::LogPlace;
+use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::session::LogPosition;
 
 use crate::reactor::{Logged, Stamp};
 use crate::routing::Target;
@@ -15,11 +15,11 @@ use crate::routing::Target;
 const MOST_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
-pub(crate) struct Returning {
+pub(crate) struct ResumeMerge {
     /// Nobody waits for longer.
-    pub(crate) until: Moment,
+    pub(crate) until: MonotonicTime,
     shards: Vec<Collected>,
-    messages: Vec<Returned>,
+    messages: Vec<MergedMessage>,
     bytes: usize,
 }
 
@@ -27,21 +27,21 @@ pub(crate) struct Returning {
 #[derive(Clone, Copy, Debug, Default)]
 struct Collected {
     /// All before that message. None if nothing has.
-    until: Option<MessageNumber>,
+    until: Option<Offset>,
     /// Of the last message.
     time: Timestamp,
 }
 
 /// A message that its client gets in its turn.
 #[derive(Debug)]
-pub(crate) struct Returned {
+pub(crate) struct MergedMessage {
     pub(crate) stamp: Stamp,
     pub(crate) message: Arc<Message>,
     pub(crate) target: Target,
 }
 
-impl Returning {
-    pub(crate) fn new(shards: usize, until: Moment) -> Self {
+impl ResumeMerge {
+    pub(crate) fn new(shards: usize, until: MonotonicTime) -> Self {
         Self {
             until,
             shards: vec![Collected::default(); shards],
@@ -51,16 +51,16 @@ impl Returning {
     }
 
     /// The session has all before `next`. With this, up to where?
-    pub(crate) fn reached(&self, shard: usize, next: MessageNumber) -> MessageNumber {
+    pub(crate) fn reached(&self, shard: usize, next: Offset) -> Offset {
         self.shards[shard].until.unwrap_or(next)
     }
 
-    pub(crate) fn has_reached(&self, shard: usize) -> Option<MessageNumber> {
+    pub(crate) fn has_reached(&self, shard: usize) -> Option<Offset> {
         self.shards[shard].until
     }
 
     /// There is nothing more for it before that message.
-    pub(crate) fn reach(&mut self, shard: usize, until: MessageNumber) {
+    pub(crate) fn reach(&mut self, shard: usize, until: Offset) {
         self.shards[shard].until = Some(until);
     }
 
@@ -72,7 +72,7 @@ impl Returning {
         shard.time = shard.time.max(time);
         self.bytes += message.weight();
         let time = shard.time;
-        self.messages.push(Returned {
+        self.messages.push(MergedMessage {
             stamp: Stamp { place, time },
             message,
             target,
@@ -80,7 +80,7 @@ impl Returning {
     }
 
     /// It was not handed out, and comes again.
-    pub(crate) fn give_back(&mut self, place: LogPlace) {
+    pub(crate) fn give_back(&mut self, place: LogPosition) {
         let until = &mut self.shards[usize::from(place.shard)].until;
         *until = until.map(|until| until.min(place.number));
     }
@@ -91,7 +91,7 @@ impl Returning {
     }
 
     /// The oldest first.
-    pub(crate) fn take_messages(&mut self) -> Vec<Returned> {
+    pub(crate) fn take_messages(&mut self) -> Vec<MergedMessage> {
         let mut messages = std::mem::take(&mut self.messages);
         messages.sort_by_key(|it| (it.stamp.time, it.stamp.place));
         messages

@@ -10,7 +10,7 @@ pub(crate) struct ReactorNumber(pub(crate) u8);
 
 /// A session's reactor, and its place there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Seat {
+pub(crate) struct SessionAddr {
     pub(crate) reactor: ReactorNumber,
     pub(crate) session: SessionKey,
 }

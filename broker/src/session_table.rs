@@ -8,15 +8,15 @@ use hashbrown::HashTable;
 use quorate_model::ids::Epoch;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::session::Session;
 
 use crate::authentication::Exchange;
 use crate::connection::ConnectionKey;
 use crate::filter_set::FilterSet;
-use crate::kept_session::KeptSession;
-use crate::places::Places;
-use crate::replay::Replays;
+use crate::kept_session::PersistentSession;
+use crate::places::Slab;
+use crate::replay::RetainedCursors;
 
 /// How far ahead it is said when a session is looked at.
 const FARTHEST_LOOK_S: u32 = 600;
@@ -42,16 +42,16 @@ pub(crate) struct SessionEntry {
     /// Whether the cluster has the will of its client, under that epoch.
     pub(crate) has_kept_will: bool,
     /// Present if the cluster keeps it.
-    pub(crate) kept: Option<Box<KeptSession>>,
+    pub(crate) kept: Option<Box<PersistentSession>>,
     /// Messages of a group wait for it. Other members get the next ones, if none do for them. When its
     /// client last took one, about.
-    pub(crate) behind: Option<Moment>,
+    pub(crate) behind: Option<MonotonicTime>,
     /// All filters that the router has for it.
     pub(crate) filters: FilterSet,
     /// Retained messages that are still to be sent, by filter.
-    pub(crate) replays: Option<Box<Replays>>,
+    pub(crate) replays: Option<Box<RetainedCursors>>,
     /// The earliest moment at which it will be looked at.
-    pub(crate) armed: Moment,
+    pub(crate) armed: MonotonicTime,
     /// When it was last found to be a target, and as which.
     mark: u32,
     target: u32,
@@ -73,7 +73,7 @@ impl SessionEntry {
 }
 
 pub(crate) struct SessionTable {
-    entries: Places<SessionEntry>,
+    entries: Slab<SessionEntry>,
     by_client: HashTable<SessionKey>,
     hasher: FixedState,
     mark: u32,
@@ -83,7 +83,7 @@ impl SessionTable {
     #[allow(clippy::disallowed_methods, reason = "in-memory table")]
     pub(crate) fn new(hash_seed: u64) -> Self {
         Self {
-            entries: Places::new(),
+            entries: Slab::new(),
             by_client: HashTable::new(),
             hasher: FixedState::with_seed(hash_seed),
             mark: 0,
@@ -113,7 +113,7 @@ impl SessionTable {
             kept: None,
             filters: FilterSet::new(),
             replays: None,
-            armed: Moment::NEVER,
+            armed: MonotonicTime::NEVER,
             mark: 0,
             target: 0,
         });
@@ -184,9 +184,9 @@ impl SessionTable {
 impl SessionEntry {
     /// When the session has to be looked at, if it will not be before. Not far ahead,
     /// though it has nothing to do by then: a session that is gone leaves that behind.
-    pub(crate) fn arm(&mut self, now: Moment) -> Option<Moment> {
+    pub(crate) fn arm(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
         let timeout = self.session.next_timeout();
-        if timeout == Moment::NEVER {
+        if timeout == MonotonicTime::NEVER {
             return None;
         }
         let at = timeout.min(now.plus_seconds(FARTHEST_LOOK_S));
@@ -219,25 +219,26 @@ mod tests {
     use quorate_model::ids::Revision;
     use quorate_mqtt::limits::Limits;
     use quorate_mqtt::packet::Connect;
-    use quorate_mqtt::session::Opening;
+    use quorate_mqtt::session::ConnectParams;
     use quorate_mqtt::version::Version;
 
     use super::*;
 
-    const START: Moment = Moment::from_millis(1_000);
+    const START: MonotonicTime = MonotonicTime::from_millis(1_000);
 
     /// The session of a client with that keep alive, and the moment when that is over.
-    fn session(keep_alive_s: u16) -> (Session, Moment) {
+    fn session(keep_alive_s: u16) -> (Session, MonotonicTime) {
         let mut connect = Connect::new(Version::V5, "client");
         connect.keep_alive_s = keep_alive_s;
-        let opening = Opening::negotiate(&connect, &Limits::default(), || panic!("it has an id"));
+        let opening =
+            ConnectParams::negotiate(&connect, &Limits::default(), || panic!("it has an id"));
         let session = Session::open(opening.unwrap(), SessionNumber(1), START);
         let timeout = session.next_timeout();
         (session, timeout)
     }
 
     /// The moments at which it is looked at, until its keep alive is over.
-    fn looks(keep_alive_s: u16) -> Vec<Moment> {
+    fn looks(keep_alive_s: u16) -> Vec<MonotonicTime> {
         let (session, timeout) = session(keep_alive_s);
         let mut table = SessionTable::new(7);
         let key = table.insert(session, Epoch::new(Revision::new(1)), None);
@@ -249,7 +250,7 @@ mod tests {
         {
             assert!(now < at && at <= timeout);
             assert_eq!(entry.arm(now), None, "twice for one look");
-            entry.armed = Moment::NEVER;
+            entry.armed = MonotonicTime::NEVER;
             looks.push(at);
             now = at;
         }

@@ -13,21 +13,21 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::arrivals::Arrivals;
-use crate::authentication::Doorkeeper;
+use crate::arrivals::PendingRetained;
+use crate::authentication::Authenticator;
 use crate::config::BrokerConfig;
-use crate::control_plane::{ControlPlane, Decided, Patience, Unavailable};
+use crate::control_plane::{Committed, ControlPlane, Unavailable, VisibilityWait};
 use crate::listener::Listener;
-use crate::mailbox::{Mail, Mailbox};
+use crate::mailbox::{Mailbox, ReactorEvent};
 use crate::message_log::MessageLog;
 use crate::metrics::Metrics;
-use crate::neighbours::{Neighbours, Tenure};
-use crate::proposals::{Answer, Proposals, Waiter};
+use crate::neighbours::{Peers, ServingLease};
+use crate::proposals::{ProposalResult, Proposals, Waiter};
 use crate::reactor::Clock;
-use crate::remark::Remark;
+use crate::remark::LogThrottle;
 use crate::routing::Router;
 use crate::seat::ReactorNumber;
 
@@ -41,18 +41,18 @@ pub(crate) struct Shared {
     /// In the order of the configuration.
     pub(crate) listeners: Vec<Listener>,
     pub(crate) control: Arc<dyn ControlPlane>,
-    pub(crate) doorkeeper: Doorkeeper,
+    pub(crate) doorkeeper: Authenticator,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) not_retained_remark: Remark,
-    pub(crate) unfinished_remark: Remark,
-    pub(crate) sessions_remark: Remark,
-    pub(crate) not_accepted_remark: Remark,
-    pub(crate) refused_remark: Remark,
+    pub(crate) not_retained_remark: LogThrottle,
+    pub(crate) unfinished_remark: LogThrottle,
+    pub(crate) sessions_remark: LogThrottle,
+    pub(crate) not_accepted_remark: LogThrottle,
+    pub(crate) refused_remark: LogThrottle,
     /// The brokers of other nodes.
-    pub(crate) neighbours: Neighbours,
+    pub(crate) neighbours: Peers,
     pub(crate) proposals: Proposals,
-    pub(crate) arrivals: Arrivals,
+    pub(crate) arrivals: PendingRetained,
     pub(crate) log: MessageLog,
     /// One for each reactor.
     pub(crate) mailboxes: Vec<Mailbox>,
@@ -71,14 +71,14 @@ pub(crate) struct Shared {
 }
 
 /// What became of commands, by the reactors that asked for them.
-struct Answers(Vec<Vec<Answer>>);
+struct Answers(Vec<Vec<ProposalResult>>);
 
 impl Answers {
     fn new(reactors: usize) -> Self {
         Self((0..reactors).map(|_| Vec::new()).collect())
     }
 
-    fn add(&mut self, reactor: ReactorNumber, answer: Answer) {
+    fn add(&mut self, reactor: ReactorNumber, answer: ProposalResult) {
         self.0[reactor.index()].push(answer);
     }
 
@@ -90,7 +90,7 @@ impl Answers {
     fn put_into(self, mailboxes: &[Mailbox]) {
         for (mailbox, answers) in mailboxes.iter().zip(self.0) {
             if !answers.is_empty() {
-                mailbox.put(Mail::Decided(answers));
+                mailbox.put(ReactorEvent::Decided(answers));
             }
         }
     }
@@ -99,14 +99,14 @@ impl Answers {
 /// What others have to know before somebody is answered.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
-    patience: Patience,
+    patience: VisibilityWait,
     heeded: Revision,
     /// It was decided just now, and some may not know it yet.
     is_new: bool,
 }
 
 impl Wait {
-    fn of(patience: Patience, heeded: Revision, decided: Revision) -> Self {
+    fn of(patience: VisibilityWait, heeded: Revision, decided: Revision) -> Self {
         Self {
             patience,
             heeded,
@@ -125,9 +125,9 @@ impl Shared {
         config: BrokerConfig,
         listeners: Vec<Listener>,
         control: Arc<dyn ControlPlane>,
-        doorkeeper: Doorkeeper,
+        doorkeeper: Authenticator,
         mailboxes: Vec<Mailbox>,
-        neighbours: Neighbours,
+        neighbours: Peers,
         clock: Clock,
     ) -> Self {
         Self {
@@ -137,7 +137,7 @@ impl Shared {
                 config.keeps_qos_0,
             )),
             proposals: Proposals::default(),
-            arrivals: Arrivals::default(),
+            arrivals: PendingRetained::default(),
             log: MessageLog::default(),
             guest_bytes: Arc::default(),
             client_bytes: Arc::default(),
@@ -148,13 +148,13 @@ impl Shared {
             doorkeeper,
             clock,
             metrics: Arc::default(),
-            not_retained_remark: Remark::default(),
-            unfinished_remark: Remark::default(),
-            sessions_remark: Remark::default(),
-            not_accepted_remark: Remark::default(),
-            refused_remark: Remark::default(),
+            not_retained_remark: LogThrottle::default(),
+            unfinished_remark: LogThrottle::default(),
+            sessions_remark: LogThrottle::default(),
+            not_accepted_remark: LogThrottle::default(),
+            refused_remark: LogThrottle::default(),
             neighbours,
-            serves_until: AtomicU64::new(Moment::NEVER.millis()),
+            serves_until: AtomicU64::new(MonotonicTime::NEVER.millis()),
             drained: AtomicUsize::new(0),
             sessions: AtomicU64::new(1),
             group_wishes: AtomicU64::new(0),
@@ -168,11 +168,11 @@ impl Shared {
 
     /// Has the reactors know when it changes whether this node may serve. That its tenure has
     /// ended, they see by themselves.
-    pub(crate) fn serve(&self, tenure: Tenure) {
+    pub(crate) fn serve(&self, tenure: ServingLease) {
         let until = match tenure {
-            Tenure::Over => Moment::from_millis(0),
-            Tenure::Until(end) => self.clock.moment_of(end),
-            Tenure::Lasting => Moment::NEVER,
+            ServingLease::Over => MonotonicTime::from_millis(0),
+            ServingLease::Until(end) => self.clock.moment_of(end),
+            ServingLease::Lasting => MonotonicTime::NEVER,
         };
         let before = self.serves_until.swap(until.millis(), Ordering::SeqCst);
         // Not sooner: a reactor that has stopped by the end of before looked at the clock
@@ -183,12 +183,12 @@ impl Shared {
         let is_over = !serves && before != until.millis();
         if served != serves || is_over {
             for mailbox in &self.mailboxes {
-                mailbox.put(Mail::Tenure);
+                mailbox.put(ReactorEvent::Tenure);
             }
         }
     }
 
-    pub(crate) fn serves_at(&self, now: Moment) -> bool {
+    pub(crate) fn serves_at(&self, now: MonotonicTime) -> bool {
         now.millis() < self.serves_until.load(Ordering::SeqCst)
     }
 
@@ -227,7 +227,7 @@ impl Shared {
     /// Has somebody see whether the message log has anything for the group.
     pub(crate) fn tell_of_member(&self, group: &TopicFilter) {
         let home = self.home_of(group.as_str());
-        self.mailboxes[home.index()].put(Mail::Member(group.clone()));
+        self.mailboxes[home.index()].put(ReactorEvent::Member(group.clone()));
     }
 
     pub(crate) fn router(&self) -> RwLockReadGuard<'_, Router> {
@@ -288,18 +288,18 @@ impl Shared {
     pub(crate) fn tell_of_room(&self) {
         self.neighbours.tell_of_room();
         for mailbox in &self.mailboxes {
-            mailbox.put(Mail::Room);
+            mailbox.put(ReactorEvent::Room);
         }
     }
 
     /// Tells all who wait for it what became of a proposal. What other nodes have to know
     /// before anybody may rely on it waits for them.
-    fn answer(self: &Arc<Self>, waiters: Vec<Waiter>, decision: Result<Decided, Unavailable>) {
+    fn answer(self: &Arc<Self>, waiters: Vec<Waiter>, decision: Result<Committed, Unavailable>) {
         self.proposals.answered(&waiters);
         let (revision, mut replies) = match decision {
             Ok(decided) if decided.replies.len() != waiters.len() => {
                 // This may be anybody's thread; the end of a reactor is the broker's.
-                return self.mailboxes[0].put(Mail::Mismatch {
+                return self.mailboxes[0].put(ReactorEvent::Mismatch {
                     commands: waiters.len(),
                     replies: decided.replies.len(),
                 });
@@ -325,7 +325,7 @@ impl Shared {
                 Some(Reply::Subscribed { since }) => Wait::of(patience, since, revision),
                 _ => Wait::of(patience, revision, revision),
             });
-            let answer = Answer {
+            let answer = ProposalResult {
                 purpose,
                 reply,
                 revision: revision.unwrap_or_default(),
@@ -345,7 +345,7 @@ impl Shared {
         }
         if now.is_empty() && !later.is_empty() {
             // Somebody has to see to what was gathered meanwhile.
-            self.mailboxes[0].put(Mail::Decided(Vec::new()));
+            self.mailboxes[0].put(ReactorEvent::Decided(Vec::new()));
         }
         for (wait, answers) in later {
             let shared = Arc::clone(self);

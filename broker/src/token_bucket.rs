@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 
 const SECOND_MS: u64 = 1000;
 
@@ -13,11 +13,11 @@ pub(crate) struct TokenBucket {
     rate: NonZeroU64,
     thousandths: u64,
     /// When it was last filled up.
-    at: Moment,
+    at: MonotonicTime,
 }
 
 impl TokenBucket {
-    pub(crate) fn full(rate: impl Into<NonZeroU64>, now: Moment) -> Self {
+    pub(crate) fn full(rate: impl Into<NonZeroU64>, now: MonotonicTime) -> Self {
         let rate = rate.into();
         Self {
             rate,
@@ -26,7 +26,7 @@ impl TokenBucket {
         }
     }
 
-    pub(crate) fn available(&mut self, now: Moment) -> u64 {
+    pub(crate) fn available(&mut self, now: MonotonicTime) -> u64 {
         let since = self.at.millis_until(now).saturating_mul(self.rate.get());
         let most = self.rate.get().saturating_mul(SECOND_MS);
         self.thousandths = self.thousandths.saturating_add(since).min(most);
@@ -47,7 +47,7 @@ impl TokenBucket {
     }
 
     /// When there will be as many, if none is taken until then.
-    pub(crate) fn ready_at(&self, tokens: u64) -> Moment {
+    pub(crate) fn ready_at(&self, tokens: u64) -> MonotonicTime {
         let tokens = tokens.min(self.rate.get());
         let missing = tokens
             .saturating_mul(SECOND_MS)
@@ -64,8 +64,8 @@ mod tests {
 
     use super::*;
 
-    fn at(millis: u64) -> Moment {
-        Moment::from_millis(millis)
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
     }
 
     #[test]

@@ -11,14 +11,14 @@ use mio::Events;
 use quorate_model::ids::Timestamp;
 use tokio::sync::oneshot;
 
-use crate::authentication::Doorkeeper;
+use crate::authentication::Authenticator;
 use crate::broker::{StartError, polls};
 use crate::config::BrokerConfig;
 use crate::connection::Socket;
 use crate::control_plane::ControlPlane;
 use crate::listener::Listener;
-use crate::mailbox::{Mail, Newcomer};
-use crate::neighbours::Neighbours;
+use crate::mailbox::{AcceptedSocket, ReactorEvent};
+use crate::neighbours::Peers;
 use crate::reactor::{Clock, Reactor};
 use crate::seat::ReactorNumber;
 use crate::shared::Shared;
@@ -26,22 +26,22 @@ use crate::shared::Shared;
 const EVENTS: usize = 256;
 
 /// Its clock is that of the tokio runtime in which it is made and turned, so that it may
-/// stand still. Nothing is bound: who wants in is brought by [`Turns::admit`].
-pub struct Turns {
+/// stand still. Nothing is bound: who wants in is brought by [`SteppedBroker::admit`].
+pub struct SteppedBroker {
     shared: Arc<Shared>,
     reactors: Vec<Reactor>,
     events: Events,
 }
 
-impl Turns {
+impl SteppedBroker {
     /// `wall` is the wall clock.
     pub fn start(
         config: BrokerConfig,
         control: Arc<dyn ControlPlane>,
-        neighbours: Neighbours,
+        neighbours: Peers,
         wall: fn() -> Timestamp,
     ) -> Result<Self, StartError> {
-        let doorkeeper = Doorkeeper::new(&config.authentication)?;
+        let doorkeeper = Authenticator::new(&config.authentication)?;
         let listeners = config.listeners.iter().cloned().map(Listener::new);
         let listeners = listeners.collect::<Result<_, _>>()?;
         let (polls, mailboxes) = polls(config.threads)?;
@@ -68,7 +68,7 @@ impl Turns {
         let (presence, _) = oneshot::channel();
         let timeout = self.shared.listeners[0].config.first_packet_timeout;
         let until = self.shared.clock.now();
-        self.shared.mailboxes[0].put(Mail::Newcomer(Newcomer {
+        self.shared.mailboxes[0].put(ReactorEvent::Newcomer(AcceptedSocket {
             listener: 0,
             socket: Socket::Bridge {
                 stream: mio::net::UnixStream::from_std(stream),

@@ -9,13 +9,13 @@ use foldhash::fast::RandomState;
 
 /// How many commands are undecided, by what they are about.
 #[derive(Debug)]
-pub(crate) struct Undecided<K> {
+pub(crate) struct InFlightCommands<K> {
     /// Of all of them, so that nothing is locked while there are none.
     all: AtomicUsize,
     by_key: Mutex<HashMap<K, u32, RandomState>>,
 }
 
-impl<K> Default for Undecided<K> {
+impl<K> Default for InFlightCommands<K> {
     fn default() -> Self {
         Self {
             all: AtomicUsize::new(0),
@@ -24,7 +24,7 @@ impl<K> Default for Undecided<K> {
     }
 }
 
-impl<K: Eq + Hash + Clone> Undecided<K> {
+impl<K: Eq + Hash + Clone> InFlightCommands<K> {
     pub(crate) fn add(&self, key: &K) {
         *self.lock().entry(key.clone()).or_default() += 1;
         self.all.fetch_add(1, Ordering::Relaxed);

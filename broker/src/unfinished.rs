@@ -17,7 +17,7 @@ pub(crate) const GUESTS_LIMIT_BYTES: usize = 64 * 1024 * 1024;
 type Place = u32;
 
 #[derive(Debug)]
-pub(crate) struct Unfinished {
+pub(crate) struct PartialPacketBudget {
     limit: usize,
     /// What is held on all reactors.
     total: Arc<AtomicUsize>,
@@ -27,7 +27,7 @@ pub(crate) struct Unfinished {
     bytes_of: HashMap<Place, usize>,
 }
 
-impl Unfinished {
+impl PartialPacketBudget {
     pub(crate) fn new(limit: usize, total: Arc<AtomicUsize>) -> Self {
         Self {
             limit,
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn the_largest_goes_when_there_is_too_much() {
         let total = Arc::new(AtomicUsize::new(0));
-        let with_limit = || Unfinished::new(100, Arc::clone(&total));
+        let with_limit = || PartialPacketBudget::new(100, Arc::clone(&total));
         let (mut guests, mut others) = (with_limit(), with_limit());
         guests.set(1, 60);
         guests.set(2, 40);

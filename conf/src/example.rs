@@ -25,7 +25,7 @@ mod tests {
     use quorate_model::cluster::member::Roles;
 
     use super::*;
-    use crate::schema::{self, Place, Shape};
+    use crate::schema::{self, Place, ValueType};
     use crate::{ConfigError, ListenerKind, Loaded, Sources, load};
 
     fn loaded(text: &str) -> Result<Loaded, ConfigError> {
@@ -99,9 +99,9 @@ mod tests {
                     panic!("{kind:?}: {path}");
                 };
                 // What is commented out is what holds without the line.
-                let default = key
-                    .default
-                    .filter(|_| !matches!(key.shape, Shape::List | Shape::Numbers) && is_comment);
+                let default = key.default.filter(|_| {
+                    !matches!(key.shape, ValueType::List | ValueType::Numbers) && is_comment
+                });
                 if let Some(default) = default {
                     assert_eq!(value.trim_matches('"'), default, "{kind:?}: {path}");
                 }

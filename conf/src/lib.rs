@@ -76,7 +76,7 @@ pub use example::{Kind, example};
 pub use host_port::{HostPort, HostPortError};
 pub use human_duration::{HumanDuration, HumanDurationError};
 pub use listener::{Listener, Protocol, collisions};
-pub use listener_config::{Carrier, ListenerConfig, WebSocketConfig};
+pub use listener_config::{ListenerConfig, ListenerTransport, WebSocketConfig};
 pub use listener_id::{ListenerId, ListenerKind, ListenerName, ListenerNameError};
 pub use listener_tls::{ClientCertificates, ListenerTls, TlsVersion};
 pub use listeners_config::ListenersConfig;

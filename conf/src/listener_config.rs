@@ -24,12 +24,12 @@ pub struct ListenerConfig {
     pub max_bytes_rate: Option<ByteSize>,
     /// PUBLISH in a second from one connection; what is above waits unread.
     pub max_messages_rate: Option<NonZeroU32>,
-    pub carrier: Carrier,
+    pub carrier: ListenerTransport,
 }
 
 /// What stands between the socket and MQTT, outermost first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Carrier {
+pub enum ListenerTransport {
     /// tcp, tls, ws and wss.
     Stream {
         /// Each connection begins with the header of the PROXY protocol,
@@ -53,8 +53,8 @@ pub struct WebSocketConfig {
 impl ListenerConfig {
     pub fn tls(&self) -> Option<&ListenerTls> {
         match &self.carrier {
-            Carrier::Stream { tls, .. } => tls.as_ref(),
-            Carrier::Quic { tls } => Some(tls),
+            ListenerTransport::Stream { tls, .. } => tls.as_ref(),
+            ListenerTransport::Quic { tls } => Some(tls),
         }
     }
 
@@ -63,7 +63,7 @@ impl ListenerConfig {
         let tls = self.tls().map(|tls| &tls.client_certificates);
         let has_proxy = matches!(
             self.carrier,
-            Carrier::Stream {
+            ListenerTransport::Stream {
                 proxy_protocol: true,
                 ..
             }
@@ -73,8 +73,8 @@ impl ListenerConfig {
 
     pub fn websocket(&self) -> Option<&WebSocketConfig> {
         match &self.carrier {
-            Carrier::Stream { websocket, .. } => websocket.as_ref(),
-            Carrier::Quic { .. } => None,
+            ListenerTransport::Stream { websocket, .. } => websocket.as_ref(),
+            ListenerTransport::Quic { .. } => None,
         }
     }
 }

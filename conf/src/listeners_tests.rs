@@ -1,5 +1,5 @@
 use crate::given::{Given, given};
-use crate::{Carrier, ClientCertificates, ListenerConfig, TlsVersion};
+use crate::{ClientCertificates, ListenerConfig, ListenerTransport, TlsVersion};
 
 fn enabled(given: &Given) -> Vec<ListenerConfig> {
     given.load().unwrap().config.listeners.enabled
@@ -38,7 +38,7 @@ fn there_is_one_without_configuration() {
     assert_eq!(listener.first_packet_timeout.to_string(), "15s");
     assert_eq!(listener.max_bytes_rate, None);
     assert_eq!(listener.max_messages_rate, None);
-    let plain = Carrier::Stream {
+    let plain = ListenerTransport::Stream {
         proxy_protocol: false,
         tls: None,
         websocket: None,
@@ -138,7 +138,7 @@ fn tls_of_each_kind() {
         assert_eq!(tls.min_version, version);
         assert_eq!(tls.client_certificates, ClientCertificates::NotAsked);
         assert_eq!(listener.websocket().is_some(), kind == "wss");
-        let is_quic = matches!(listener.carrier, Carrier::Quic { .. });
+        let is_quic = matches!(listener.carrier, ListenerTransport::Quic { .. });
         assert_eq!(is_quic, kind == "quic");
     }
     let newest = with_tls("tls").set("listeners.tls.a.min_tls_version=1.3");

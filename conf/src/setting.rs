@@ -9,7 +9,7 @@ use toml::de::{DeInteger, DeValue};
 
 use crate::origin::Origin;
 use crate::problem::Problem;
-use crate::schema::{self, Key, Shape};
+use crate::schema::{self, Key, ValueType};
 
 /// figment remembers where a value came from by its provider. Each setting is
 /// a provider of its own, so that each has its own line, variable or flag.
@@ -85,7 +85,7 @@ impl Layer {
             self.name(section, origin(at));
         }
         let path = path.join(".");
-        if let (Shape::Table, DeValue::Table(table)) = (key.shape, value) {
+        if let (ValueType::Table, DeValue::Table(table)) = (key.shape, value) {
             for (entry, value) in table {
                 let origin = origin(entry.span().start);
                 self.set_entry(&path, entry.get_ref(), value.get_ref(), origin);
@@ -116,7 +116,7 @@ impl Layer {
                     origin,
                 );
             }
-            None => self.refuse(&entry_path(key, entry), Shape::Text, value, &origin),
+            None => self.refuse(&entry_path(key, entry), ValueType::Text, value, &origin),
         }
     }
 
@@ -129,7 +129,7 @@ impl Layer {
         });
     }
 
-    fn refuse(&mut self, path: &str, expected: Shape, found: &DeValue<'_>, origin: &Origin) {
+    fn refuse(&mut self, path: &str, expected: ValueType, found: &DeValue<'_>, origin: &Origin) {
         let what = format!(
             "expected {}, found {}",
             expected.described(),
@@ -142,16 +142,16 @@ impl Layer {
 
 /// The texts of a value, which the reader parses; or the part of it that has
 /// the wrong type.
-fn shaped<'a>(shape: Shape, value: &'a DeValue<'a>) -> Result<Value, &'a DeValue<'a>> {
+fn shaped<'a>(shape: ValueType, value: &'a DeValue<'a>) -> Result<Value, &'a DeValue<'a>> {
     match (shape, value) {
-        (Shape::List, DeValue::String(text)) => Ok(Value::from(items(text))),
-        (Shape::List, DeValue::Array(array)) => array
+        (ValueType::List, DeValue::String(text)) => Ok(Value::from(items(text))),
+        (ValueType::List, DeValue::Array(array)) => array
             .iter()
             .map(|item| item.get_ref().as_str().ok_or(item.get_ref()))
             .collect::<Result<Vec<_>, _>>()
             .map(Value::from),
-        (Shape::Numbers, DeValue::String(text)) => Ok(Value::from(items(text))),
-        (Shape::Numbers, DeValue::Array(array)) => array
+        (ValueType::Numbers, DeValue::String(text)) => Ok(Value::from(items(text))),
+        (ValueType::Numbers, DeValue::Array(array)) => array
             .iter()
             .map(|item| match item.get_ref() {
                 DeValue::Integer(number) => Ok(digits(number)),
@@ -159,11 +159,13 @@ fn shaped<'a>(shape: Shape, value: &'a DeValue<'a>) -> Result<Value, &'a DeValue
             })
             .collect::<Result<Vec<_>, _>>()
             .map(Value::from),
-        (Shape::List | Shape::Numbers | Shape::Table, _) => Err(value),
+        (ValueType::List | ValueType::Numbers | ValueType::Table, _) => Err(value),
         (_, DeValue::String(text)) => Ok(Value::from(text.as_ref())),
-        (Shape::Number | Shape::Size, DeValue::Integer(number)) => Ok(Value::from(digits(number))),
-        (Shape::Number, DeValue::Float(number)) => Ok(Value::from(number.as_str())),
-        (Shape::Switch, DeValue::Boolean(on)) => Ok(Value::from(on.to_string())),
+        (ValueType::Number | ValueType::Size, DeValue::Integer(number)) => {
+            Ok(Value::from(digits(number)))
+        }
+        (ValueType::Number, DeValue::Float(number)) => Ok(Value::from(number.as_str())),
+        (ValueType::Switch, DeValue::Boolean(on)) => Ok(Value::from(on.to_string())),
         _ => Err(value),
     }
 }
@@ -187,23 +189,23 @@ fn items(text: &str) -> Vec<&str> {
 /// A value as the environment and flags carry it: TOML if it is TOML of the
 /// right type, else the text itself. So `QUORATE_NODE__COOKIE=0123` keeps its
 /// zero, and an address needs no quotes inside those of the shell.
-pub(crate) fn lenient(shape: Shape, text: &str) -> DeValue<'_> {
+pub(crate) fn lenient(shape: ValueType, text: &str) -> DeValue<'_> {
     let parsed = DeValue::parse(text).ok().map(Spanned::into_inner);
     let parsed = parsed.filter(|value| {
         value.is_str()
             || match shape {
-                Shape::Text => false,
-                Shape::Number => value.is_integer() || value.is_float(),
-                Shape::Size => value.is_integer(),
-                Shape::Switch => value.is_bool(),
-                Shape::List | Shape::Numbers => value.is_array(),
-                Shape::Table => value.is_table(),
+                ValueType::Text => false,
+                ValueType::Number => value.is_integer() || value.is_float(),
+                ValueType::Size => value.is_integer(),
+                ValueType::Switch => value.is_bool(),
+                ValueType::List | ValueType::Numbers => value.is_array(),
+                ValueType::Table => value.is_table(),
             }
     });
     parsed.unwrap_or_else(|| DeValue::String(text.into()))
 }
 
-impl Shape {
+impl ValueType {
     fn described(self) -> &'static str {
         match self {
             Self::Text => "a string",

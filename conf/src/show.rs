@@ -8,7 +8,7 @@ use toml::Value;
 
 use crate::config::Config;
 use crate::discovery_config::Discovery;
-use crate::listener_config::{Carrier, ListenerConfig};
+use crate::listener_config::{ListenerConfig, ListenerTransport};
 use crate::mqtt_config::MqttConfig;
 use crate::origin::Origins;
 use crate::setting::entry_path;
@@ -228,7 +228,7 @@ fn listener(lines: &mut Lines, listener: &ListenerConfig) {
     lines.text("first_packet_timeout", listener.first_packet_timeout);
     lines.text_or_off("max_bytes_rate", listener.max_bytes_rate);
     lines.number_or("max_messages_rate", listener.max_messages_rate, "off");
-    if let Carrier::Stream { proxy_protocol, .. } = listener.carrier {
+    if let ListenerTransport::Stream { proxy_protocol, .. } = listener.carrier {
         lines.add("proxy_protocol", proxy_protocol);
     }
     if let Some(tls) = listener.tls() {
@@ -237,7 +237,7 @@ fn listener(lines: &mut Lines, listener: &ListenerConfig) {
         let clients = &tls.client_certificates;
         lines.optional("client_ca", clients.ca().map(Path::display));
         lines.text("verify", clients.as_str());
-        if matches!(listener.carrier, Carrier::Stream { .. }) {
+        if matches!(listener.carrier, ListenerTransport::Stream { .. }) {
             lines.text("min_tls_version", tls.min_version.as_str());
         }
     }

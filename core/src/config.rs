@@ -7,7 +7,7 @@ use openraft::SnapshotPolicy;
 use quorate_model::cluster::rules::AutocleanPolicy;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::limits::MAX_ENTRY_BYTES;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 use quorate_model::timing::Timing;
 use quorate_raft_store::StoreConfig;
 
@@ -45,7 +45,7 @@ pub struct CoreConfig {
     /// They lose those that are older, too.
     pub max_message_age: Option<Duration>,
     /// What may wait for each client that is away.
-    pub most_waiting: MostWaiting,
+    pub most_waiting: BacklogQuota,
     /// With less room on the disk, no messages are taken for them.
     pub min_free_disk: Option<u64>,
     /// When nodes that are down are forgotten.
@@ -56,12 +56,12 @@ pub struct CoreConfig {
     /// at every start: clients must not know it.
     pub hash_seed: u64,
     /// The planted bug that this core runs with.
-    pub planted: Planted,
+    pub planted: ActiveMutant,
 }
 
 /// Beyond it, the oldest messages go.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct MostWaiting {
+pub struct BacklogQuota {
     pub messages: Option<u64>,
     pub bytes: Option<u64>,
 }
@@ -140,12 +140,12 @@ impl CoreConfig {
             store: StoreConfig::default(),
             max_log_bytes: Some(4 << 30),
             max_message_age: None,
-            most_waiting: MostWaiting::default(),
+            most_waiting: BacklogQuota::default(),
             min_free_disk: None,
             autoclean: AutocleanPolicy::NEVER,
             has_clients: true,
             hash_seed: RandomState::new().hash_one(node.get()),
-            planted: Planted::NOTHING,
+            planted: ActiveMutant::NOTHING,
         }
     }
 

@@ -25,24 +25,28 @@ mod state;
 
 pub use state::core::{Core, StartError};
 
-pub use api::queries::{QueryError, TierStatus};
-pub use bootstrap::bootstrapper::{Encounter, Sought};
+pub use api::queries::{ClusterReport, QueryError};
+pub use bootstrap::bootstrapper::{BootstrapStatus, ProbeOutcome};
 pub use bootstrap::init::InitError;
-pub use bootstrap::mode::{Beginning, Lookout};
-pub use config::{CompactionConfig, CoreConfig, CoreLimits, ElectionTiming, MostWaiting};
-pub use membership::join::JoinOrder;
+pub use bootstrap::mode::{BootstrapDiscovery, BootstrapMode};
+pub use config::{BacklogQuota, CompactionConfig, CoreConfig, CoreLimits, ElectionTiming};
+pub use membership::join::JoinOptions;
 pub use membership::join_error::JoinError;
 pub use membership::leave::LeaveError;
-pub use membership::operation::{Progress, Step, Work, WorkError};
+pub use membership::operation::{
+    MembershipOperation, OperationError, OperationProgress, OperationStep,
+};
 pub use metrics::{CoreMetrics, ProposalMetrics, Role, StoreMetrics};
-pub use node::active_member::Stand;
+pub use node::active_member::SyncGeneration;
 pub use node::core_node::{CoreNode, NodeSettings, Phase};
 pub use node::error::NodeError;
-pub use node::identity::{Candidacy, Membership, NodeIdentity, PendingJoin, Stage, Standing};
-pub use node::platform::{DiskError, FaultPoint, Surroundings};
+pub use node::identity::{
+    Candidacy, MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin,
+};
+pub use node::platform::{DiskError, FaultPoint, Platform};
 pub use quorate_model::protocol::control::NodeReport;
 pub use quorate_transport::{Link, LinkError, MemoryNetwork};
-pub use raft::io_mode::{IoMode, Pace};
+pub use raft::io_mode::{IoMode, SyncHook};
 pub use raft::membership::{FormError, MembershipError};
 pub use raft::propose::proposer::{Committed, CommittedMany, ProposeError};
 pub use raft::read::reader::{Read, ReadError, Stale};

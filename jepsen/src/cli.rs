@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand};
 use quorate_checkers::history::{Event, Phase};
-use quorate_checkers::story::Story;
+use quorate_checkers::story::IndexedHistory;
 use rustix::process::{Resource, Rlimit, Signal, set_parent_process_death_signal, setrlimit};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use thiserror::Error;
@@ -368,7 +368,7 @@ impl Stop {
 
 fn judge(results: &Results) -> anyhow::Result<Decision> {
     let entries = read_history(&results.history())?;
-    let story = Story::of(&entries);
+    let story = IndexedHistory::of(&entries);
     let plan = results::load::<Plan>(&results.plan())?.with_scripts();
     let verdict = Verdict::of(&plan, &story);
     if story.phase(Phase::Stopped).is_some() && verdict.decision == Decision::Unknown {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
-use quorate_checkers::history::{Action, Answer, Entry, Event};
+use quorate_checkers::history::{Action, Entry, Event, Response};
 
 #[derive(Clone)]
 pub(crate) struct Recorder(Arc<Shared>);
@@ -89,7 +89,7 @@ impl Recorder {
         operation
     }
 
-    pub(crate) fn ok(&self, operation: u64, answer: Answer) {
+    pub(crate) fn ok(&self, operation: u64, answer: Response) {
         self.note(Event::Ok { operation, answer });
     }
 

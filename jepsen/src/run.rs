@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_admin::{ClientError, Span};
+use quorate_admin::{ClientError, PageRequest};
 use quorate_checkers::history::{Census, Event, Phase};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -264,9 +264,9 @@ impl Run<'_> {
     }
 }
 
-fn span(first: String) -> Span {
-    Span {
+fn span(first: String) -> PageRequest {
+    PageRequest {
         from: (!first.is_empty()).then_some(first),
-        limit: Span::MAX,
+        limit: PageRequest::MAX,
     }
 }

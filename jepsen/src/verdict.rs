@@ -7,8 +7,8 @@ use std::path::Path;
 
 use anyhow::Context;
 use quorate_checkers::history::{self, Entry, Phase};
-use quorate_checkers::promises::{self, Judgement, Violation};
-use quorate_checkers::story::Story;
+use quorate_checkers::promises::{self, CheckResult, Violation};
+use quorate_checkers::story::IndexedHistory;
 use serde::{Deserialize, Serialize};
 
 use crate::plan::{Deed, Plan};
@@ -48,11 +48,11 @@ pub(crate) struct Kept {
     pub(crate) name: String,
     pub(crate) text: String,
     #[serde(flatten)]
-    pub(crate) judgement: Judgement,
+    pub(crate) judgement: CheckResult,
 }
 
 impl Verdict {
-    pub(crate) fn of(plan: &Plan, story: &Story) -> Self {
+    pub(crate) fn of(plan: &Plan, story: &IndexedHistory) -> Self {
         let promises = promises::ALL.iter().map(|promise| Kept {
             name: promise.name.to_owned(),
             text: promise.text.to_owned(),
@@ -89,7 +89,7 @@ fn in_order(promises: &[Kept]) -> impl Iterator<Item = &Violation> {
 }
 
 impl Figures {
-    fn of(story: &Story) -> Self {
+    fn of(story: &IndexedHistory) -> Self {
         let receipts = story.sessions.iter().map(|session| session.receipts.len());
         Self {
             seconds: story.end as f64 / 1e6,
@@ -101,7 +101,7 @@ impl Figures {
 }
 
 /// Why a run without violations proves less than it should.
-fn doubts(plan: &Plan, story: &Story, promises: &[Kept]) -> Vec<String> {
+fn doubts(plan: &Plan, story: &IndexedHistory, promises: &[Kept]) -> Vec<String> {
     let mut doubts = Vec::new();
     if story.phase(Phase::Over).is_none() {
         doubts.push("The run was not finished.".to_owned());

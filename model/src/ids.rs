@@ -59,7 +59,7 @@ number! {
 }
 number! {
     /// Counts the messages of one shard of the message log.
-    MessageNumber(u64), "{}"
+    Offset(u64), "{}"
 }
 number! {
     /// Tells one session that the cluster keeps from every other, also of the same client.
@@ -170,7 +170,7 @@ impl Sequence {
         Self(self.0 + 1)
     }
 }
-impl MessageNumber {
+impl Offset {
     /// No message has it.
     pub const LAST: Self = Self(u64::MAX);
 

@@ -131,9 +131,9 @@ impl Mutant {
 
 /// The bug that a node runs with, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Planted(Option<Mutant>);
+pub struct ActiveMutant(Option<Mutant>);
 
-impl Planted {
+impl ActiveMutant {
     pub const NOTHING: Self = Self(None);
     /// In a release build nothing can be planted: the compiler leaves out what asks for it.
     pub const IS_POSSIBLE: bool = cfg!(debug_assertions);

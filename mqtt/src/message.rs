@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_model::retained::QoS;
-use quorate_model::stable_hash::ClientMark;
+use quorate_model::stable_hash::ClientHash;
 
-use crate::moment::Moment;
+use crate::moment::MonotonicTime;
 
 /// Tells one session from every other one on this node, now and later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -15,19 +15,19 @@ pub struct SessionNumber(pub u64);
 
 /// What goes with a message wherever it goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Traits {
+pub struct MessageMeta {
     pub qos: QoS,
     /// As its publisher set it.
     pub retain: bool,
-    pub expires: Moment,
+    pub expires: MonotonicTime,
     /// None for what the broker itself sends on somebody's behalf.
-    pub publisher: Option<ClientMark>,
+    pub publisher: Option<ClientHash>,
 }
 
 /// A message that somebody has to keep. Its texts and bytes lie in one buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Message {
-    traits: Traits,
+    traits: MessageMeta,
     /// Topic, properties, payload.
     bytes: Bytes,
     topic_bytes: u16,
@@ -39,8 +39,8 @@ pub struct Message {
 /// Most messages go straight into the buffers of their receivers and are never
 /// allocated. The first who keeps it makes the copy that all share.
 #[derive(Debug)]
-pub struct Passing<'a> {
-    pub traits: Traits,
+pub struct MessageRef<'a> {
+    pub traits: MessageMeta,
     pub topic: &'a str,
     /// As [`write_properties`](crate::codec::write_properties) wrote them.
     pub properties: &'a [u8],
@@ -54,7 +54,7 @@ impl Message {
 
     /// # Panics
     /// If the topic is longer than an MQTT string.
-    pub fn new(traits: Traits, topic: &str, properties: &[u8], payload: &[u8]) -> Self {
+    pub fn new(traits: MessageMeta, topic: &str, properties: &[u8], payload: &[u8]) -> Self {
         let mut bytes = Vec::with_capacity(topic.len() + properties.len() + payload.len());
         bytes.extend_from_slice(topic.as_bytes());
         bytes.extend_from_slice(properties);
@@ -68,7 +68,7 @@ impl Message {
         }
     }
 
-    pub const fn traits(&self) -> &Traits {
+    pub const fn traits(&self) -> &MessageMeta {
         &self.traits
     }
 
@@ -92,9 +92,9 @@ impl Message {
     }
 }
 
-impl<'a> Passing<'a> {
+impl<'a> MessageRef<'a> {
     pub const fn new(
-        traits: Traits,
+        traits: MessageMeta,
         topic: &'a str,
         properties: &'a [u8],
         payload: &'a [u8],

@@ -2,9 +2,9 @@
 
 /// Milliseconds since some beginning that all moments of a process share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Moment(u64);
+pub struct MonotonicTime(u64);
 
-impl Moment {
+impl MonotonicTime {
     /// Later than every moment that comes.
     pub const NEVER: Self = Self(u64::MAX);
 

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU16;
 
-use quorate_model::ids::MessageNumber;
+use quorate_model::ids::Offset;
 
 /// Those up to it go round. Those above are for messages of the message log.
 const LAST: u16 = i16::MAX as u16;
@@ -27,7 +27,7 @@ impl PacketId {
 
     /// That of a message of the message log, wherever and however often it is sent. It is that of
     /// others of the same shard, too, far from it.
-    pub fn of_logged(shard: u8, shards: u8, number: MessageNumber) -> Self {
+    pub fn of_logged(shard: u8, shards: u8, number: Offset) -> Self {
         let shards = u16::from(shards).max(1);
         let window = LOGGED / shards;
         let first = LAST + 1 + window * (u16::from(shard) % shards);
@@ -86,7 +86,7 @@ mod tests {
         for shards in [1, 4, 255] {
             let mut ids = std::collections::BTreeSet::new();
             for shard in 0..shards {
-                let ids_of = (1_000..1_128).map(MessageNumber::new);
+                let ids_of = (1_000..1_128).map(Offset::new);
                 ids.extend(ids_of.map(|it| PacketId::of_logged(shard, shards, it)));
             }
             assert_eq!(ids.len(), 128 * usize::from(shards));

@@ -7,32 +7,32 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use quorate_admin::api::{
-    BanInfo, BanPage, BanRequest, ClientInfo, ClientPage, Code, KeptSessionInfo, KeptSessionPage,
-    Problem, RouteInfo, RoutePage, SessionInfo, WaitingInfo,
+    BacklogInfo, BanInfo, BanPage, BanRequest, ClientInfo, ClientPage, Code, PersistentSessionInfo,
+    PersistentSessionPage, Problem, RouteInfo, RoutePage, SessionInfo,
 };
-use quorate_admin::{ClientControl, Reply, Span};
+use quorate_admin::{ClientService, PageRequest, Reply};
 use quorate_core::{SystemClock, WallClock};
 use quorate_model::RouteList;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::control::{
-    ClientReport, ControlAnswer, ControlRequest, ServedClients, SessionReport,
+    ClientReport, ClientReports, ControlRequest, ControlResponse, SessionReport,
 };
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply as Decision};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
-use quorate_wiring::Member;
+use quorate_wiring::ClusterHandle;
 
 /// How long an operator waits for the cluster.
 const PATIENCE: Duration = Duration::from_secs(10);
 const WHO: &str = "see who is there: quorate client list; who is away: quorate session list";
 
-pub(crate) struct Clients(Member);
+pub(crate) struct Clients(ClusterHandle);
 
 impl Clients {
-    pub(crate) const fn new(member: Member) -> Self {
+    pub(crate) const fn new(member: ClusterHandle) -> Self {
         Self(member)
     }
 
@@ -47,32 +47,32 @@ impl Clients {
         names
     }
 
-    async fn served_from(&self, from: &str, limit: u32) -> Result<ServedClients, Problem> {
+    async fn served_from(&self, from: &str, limit: u32) -> Result<ClientReports, Problem> {
         let from = from.to_owned();
         match self
             .ask_a_core(ControlRequest::Clients { from, limit })
             .await?
         {
-            ControlAnswer::Clients(served) => Ok(served),
+            ControlResponse::Clients(served) => Ok(served),
             other => Err(unexpected(&other)),
         }
     }
 
-    async fn sessions(&self, request: ControlRequest) -> Result<KeptSessionPage, Problem> {
+    async fn sessions(&self, request: ControlRequest) -> Result<PersistentSessionPage, Problem> {
         let reports = match self.ask_a_core(request).await? {
-            ControlAnswer::Sessions(reports) => reports,
+            ControlResponse::Sessions(reports) => reports,
             other => return Err(unexpected(&other)),
         };
         let names = self.names();
         let info = |report: SessionReport| kept_session_info(report, &names);
-        Ok(KeptSessionPage {
+        Ok(PersistentSessionPage {
             sessions: reports.sessions.into_iter().map(info).collect(),
             total: reports.total,
             next: None,
         })
     }
 
-    async fn ask_a_core(&self, request: ControlRequest) -> Result<ControlAnswer, Problem> {
+    async fn ask_a_core(&self, request: ControlRequest) -> Result<ControlResponse, Problem> {
         let mut why = no_cluster();
         for core in self.0.cores() {
             match self.0.ask(core, request.clone()).await {
@@ -87,7 +87,11 @@ impl Clients {
     }
 
     /// All of them, or those that a message of that topic would take.
-    async fn routes(&self, topic: Option<TopicName>, span: Span) -> Result<RoutePage, Problem> {
+    async fn routes(
+        &self,
+        topic: Option<TopicName>,
+        span: PageRequest,
+    ) -> Result<RoutePage, Problem> {
         let from = span.from.map(TopicFilter::new).transpose();
         let from = from.map_err(|error| Problem::new(Code::Usage, error.to_string()))?;
         let list = self.route_list()?;
@@ -117,7 +121,7 @@ impl Clients {
         }
         let asked = by_node.into_iter().map(|(node, clients)| async move {
             match self.0.ask(node, ControlRequest::Describe { clients }).await {
-                Ok(ControlAnswer::Described(reports)) => reports,
+                Ok(ControlResponse::Described(reports)) => reports,
                 _ => Vec::new(),
             }
         });
@@ -174,8 +178,8 @@ impl Clients {
     }
 }
 
-impl ClientControl for Clients {
-    fn list_clients(&self, span: Span) -> Reply<'_, ClientPage> {
+impl ClientService for Clients {
+    fn list_clients(&self, span: PageRequest) -> Reply<'_, ClientPage> {
         async move {
             let from = span.from.unwrap_or_default();
             let mut served = self.served_from(&from, span.limit + 1).await?;
@@ -210,7 +214,7 @@ impl ClientControl for Clients {
         .boxed()
     }
 
-    fn list_sessions(&self, span: Span) -> Reply<'_, KeptSessionPage> {
+    fn list_sessions(&self, span: PageRequest) -> Reply<'_, PersistentSessionPage> {
         async move {
             let from = span.from.unwrap_or_default();
             // With one more, its filters are not asked for.
@@ -224,12 +228,12 @@ impl ClientControl for Clients {
         .boxed()
     }
 
-    fn neediest_sessions(&self, limit: u32) -> Reply<'_, KeptSessionPage> {
+    fn neediest_sessions(&self, limit: u32) -> Reply<'_, PersistentSessionPage> {
         self.sessions(ControlRequest::NeediestSessions { limit })
             .boxed()
     }
 
-    fn show_session(&self, client: String) -> Reply<'_, KeptSessionInfo> {
+    fn show_session(&self, client: String) -> Reply<'_, PersistentSessionInfo> {
         async move {
             let (from, limit) = (client.clone(), 1);
             let page = self
@@ -245,11 +249,11 @@ impl ClientControl for Clients {
         .boxed()
     }
 
-    fn list_routes(&self, span: Span) -> Reply<'_, RoutePage> {
+    fn list_routes(&self, span: PageRequest) -> Reply<'_, RoutePage> {
         self.routes(None, span).boxed()
     }
 
-    fn match_routes(&self, topic: String, span: Span) -> Reply<'_, RoutePage> {
+    fn match_routes(&self, topic: String, span: PageRequest) -> Reply<'_, RoutePage> {
         async move {
             let topic = TopicName::new(topic).map_err(|error| {
                 let problem = Problem::new(Code::Usage, error.to_string());
@@ -260,7 +264,7 @@ impl ClientControl for Clients {
         .boxed()
     }
 
-    fn list_bans(&self, span: Span) -> Reply<'_, BanPage> {
+    fn list_bans(&self, span: PageRequest) -> Reply<'_, BanPage> {
         async move {
             let from = span.from.as_deref().map(subject).transpose()?;
             let (mut bans, mut total) = (Vec::new(), 0);
@@ -338,14 +342,17 @@ fn session_info(report: ClientReport) -> SessionInfo {
     }
 }
 
-fn kept_session_info(report: SessionReport, names: &BTreeMap<NodeId, String>) -> KeptSessionInfo {
+fn kept_session_info(
+    report: SessionReport,
+    names: &BTreeMap<NodeId, String>,
+) -> PersistentSessionInfo {
     let ends = report.ends.filter(|ends| ends.get() < u64::MAX);
-    KeptSessionInfo {
+    PersistentSessionInfo {
         client: report.client.to_string(),
         node: report.node.map(|node| name_of(names, node)),
         ends: ends.map(|ends| ends.rfc3339()),
         behind: report.behind,
-        waiting: report.waiting.map(|waiting| WaitingInfo {
+        waiting: report.waiting.map(|waiting| BacklogInfo {
             messages: waiting.messages,
             bytes: waiting.bytes,
             is_all: waiting.is_all,
@@ -355,7 +362,7 @@ fn kept_session_info(report: SessionReport, names: &BTreeMap<NodeId, String>) ->
     }
 }
 
-fn unexpected(answer: &ControlAnswer) -> Problem {
+fn unexpected(answer: &ControlResponse) -> Problem {
     Problem::new(Code::Internal, format!("{answer:?}"))
 }
 

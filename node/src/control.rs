@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_admin::api::{
-    self, ClusterStatus, Code, CreateTokenRequest, DiscoveryStatus, Finished, HistoryEvent,
-    JoinRequest, NewToken, Problem, Secret, ThisNode, TokenInfo, TokenState, WorkKind,
+    self, ClusterStatus, Code, CreateTokenRequest, DiscoveryStatus, HistoryEvent, JoinRequest,
+    NewToken, OperationKind, OperationResult, Problem, Secret, ThisNode, TokenInfo, TokenState,
 };
-use quorate_admin::{Check, ClientControl, Control, Metric, Reply};
+use quorate_admin::{AdminService, Check, ClientService, Metric, Reply};
 use quorate_conf::{Config, CoreAddress};
 use quorate_core::Role;
-use quorate_core::{CoreNode, JoinOrder, Phase, Standing, Step};
+use quorate_core::{CoreNode, JoinOptions, MembershipState, OperationStep, Phase};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Timestamp, TokenId};
-use quorate_wiring::Member;
+use quorate_wiring::ClusterHandle;
 use tokio::time::Instant;
 
 use crate::clients::Clients;
@@ -41,7 +41,7 @@ impl NodeControl {
     ) -> Self {
         Self {
             discovery,
-            clients: Clients::new(Member::Core(node.clone())),
+            clients: Clients::new(ClusterHandle::Core(node.clone())),
             node,
             config,
             broker,
@@ -63,7 +63,7 @@ impl NodeControl {
         let id = identity.membership().map(|membership| membership.node);
         let phase = self.node.phase();
         let detail = match (&phase, &identity.standing) {
-            (Phase::Removed, Standing::Out { cluster, .. }) => Some(format!(
+            (Phase::Removed, MembershipState::Out { cluster, .. }) => Some(format!(
                 "it left the cluster {cluster}, or was removed from it"
             )),
             (Phase::Joining | Phase::Leaving, _) => {
@@ -91,13 +91,13 @@ impl NodeControl {
     }
 
     /// Every leave begins as if there was a lead to hand over.
-    fn in_words(&self, step: Step) -> String {
+    fn in_words(&self, step: OperationStep) -> String {
         let leads = || {
             let metrics = self.node.core().map(|core| core.metrics());
             metrics.is_some_and(|metrics| metrics.role == Role::Leader)
         };
         match step {
-            Step::HandingOver if !leads() => Step::Leaving.to_string(),
+            OperationStep::HandingOver if !leads() => OperationStep::Leaving.to_string(),
             step => step.to_string(),
         }
     }
@@ -121,7 +121,7 @@ impl NodeControl {
     }
 }
 
-impl Control for NodeControl {
+impl AdminService for NodeControl {
     fn status(&self) -> Reply<'_, ClusterStatus> {
         async move {
             let this_node = self.this_node();
@@ -179,7 +179,7 @@ impl Control for NodeControl {
             let token = token.map_err(|error: quorate_transport::TokenError| {
                 problems::of_asking(&error.into())
             })?;
-            let order = JoinOrder {
+            let order = JoinOptions {
                 core: address.dial(),
                 token,
                 may_wipe: request.wipe,
@@ -202,26 +202,26 @@ impl Control for NodeControl {
         .boxed()
     }
 
-    fn work(&self) -> Reply<'_, Option<api::Work>> {
+    fn work(&self) -> Reply<'_, Option<api::Operation>> {
         async move {
             let work = self.node.watch_work().borrow().clone();
-            Ok(work.map(|work| api::Work {
+            Ok(work.map(|work| api::Operation {
                 kind: if work.step.is_joining() {
-                    WorkKind::Join
+                    OperationKind::Join
                 } else {
-                    WorkKind::Leave
+                    OperationKind::Leave
                 },
                 step: self.in_words(work.step),
                 done: work.progress.map(|progress| progress.done),
                 total: work.progress.map(|progress| progress.total),
                 obstacle: work.obstacle,
                 finished: work.outcome.map(|outcome| match outcome {
-                    Ok(message) => Finished {
+                    Ok(message) => OperationResult {
                         ok: true,
                         message,
                         error: None,
                     },
-                    Err(error) => Finished {
+                    Err(error) => OperationResult {
                         ok: false,
                         message: error.to_string(),
                         error: Some(problems::of_work(&error)),
@@ -314,7 +314,7 @@ impl Control for NodeControl {
         .boxed()
     }
 
-    fn clients(&self) -> &dyn ClientControl {
+    fn clients(&self) -> &dyn ClientService {
         &self.clients
     }
 

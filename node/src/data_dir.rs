@@ -233,7 +233,7 @@ fn error(operation: &'static str, place: &Path, cause: impl ToString) -> DiskErr
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use quorate_core::{NodeIdentity, Standing};
+    use quorate_core::{MembershipState, NodeIdentity};
     use quorate_model::cluster::node_name::NodeName;
     use quorate_model::ids::Incarnation;
 
@@ -243,7 +243,7 @@ mod tests {
         NodeIdentity {
             name: NodeName::new("core1@127.0.0.1").unwrap(),
             incarnation: Incarnation::new(incarnation),
-            standing: Standing::Fresh,
+            standing: MembershipState::Fresh,
             joining: None,
             is_outlived: false,
         }

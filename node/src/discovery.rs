@@ -8,19 +8,19 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_admin::Check;
-use quorate_admin::api::{DiscoveryStatus, FoundPlace};
+use quorate_admin::api::{DiscoveredAddress, DiscoveryStatus};
 use quorate_conf::{Config, CoreAddress, DnsRecord, PodAddress, ServerUrl};
-use quorate_core::Surroundings;
-use quorate_core::{DiskError, Encounter, Lookout, Phase, Sought};
+use quorate_core::Platform;
+use quorate_core::{BootstrapDiscovery, BootstrapStatus, DiskError, Phase, ProbeOutcome};
 use quorate_discovery::{
     AddressType, Dns, DnsConfig, Etcd, EtcdConfig, Files, Fixed, K8s, K8sConfig, Mcast,
     McastConfig, Own, RecordType, Search, SearchStatus, Server, Strategy,
 };
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::ClusterId;
-use quorate_transport::admission::MeetError;
-use quorate_transport::{CookieKey, VisitError};
-use quorate_wiring::Member;
+use quorate_transport::admission::ProbeError;
+use quorate_transport::{CookieKey, JoinConnectionError};
+use quorate_wiring::ClusterHandle;
 use tokio::sync::watch;
 
 use crate::machine::Machine;
@@ -46,7 +46,7 @@ impl Discovery {
         let strategy = strategy(config, cookie)?;
         let may_look = machine.dir().may_discover();
         let lots = Arc::clone(machine);
-        let search = Search::start(strategy, false, move || Surroundings::random(&*lots) as u64);
+        let search = Search::start(strategy, false, move || Platform::random(&*lots) as u64);
         Some(Arc::new(Self {
             search,
             expects: config.cluster.bootstrap_expect,
@@ -61,10 +61,10 @@ impl Discovery {
     }
 
     /// Looks while the node wants it to, and in a hurry while it is in no cluster.
-    pub(crate) async fn follow(self: Arc<Self>, member: Member) {
+    pub(crate) async fn follow(self: Arc<Self>, member: ClusterHandle) {
         loop {
             let (is_inside, is_out) = match &member {
-                Member::Core(node) => {
+                ClusterHandle::Core(node) => {
                     let phase = node.phase();
                     let is_inside = phase == Phase::Member
                         && node
@@ -72,7 +72,7 @@ impl Discovery {
                             .is_some_and(|core| core.metrics().leader.is_some());
                     (is_inside, phase == Phase::Removed)
                 }
-                Member::Replicant(node) => (node.followed().is_some(), false),
+                ClusterHandle::Replicant(node) => (node.followed().is_some(), false),
             };
             self.search.set_settled(is_inside);
             self.search
@@ -93,7 +93,7 @@ impl Discovery {
         self.search.shutdown().await;
     }
 
-    pub(crate) fn status(&self, sought: &Sought) -> DiscoveryStatus {
+    pub(crate) fn status(&self, sought: &BootstrapStatus) -> DiscoveryStatus {
         let status = self.search.status();
         let (problem, hint) = match status.fault {
             Some(fault) => (Some(fault.what), fault.hint),
@@ -142,7 +142,7 @@ fn in_words(status: &SearchStatus) -> String {
     }
 }
 
-fn found(address: String, met: &[Encounter]) -> FoundPlace {
+fn found(address: String, met: &[ProbeOutcome]) -> DiscoveredAddress {
     let met = met.iter().find(|(place, _)| *place == address);
     let answer = met.map(|(_, met)| match met {
         Ok(sighting) => {
@@ -153,16 +153,16 @@ fn found(address: String, met: &[Encounter]) -> FoundPlace {
                 (None, false) => format!("{name}, in no cluster yet"),
             }
         }
-        Err(MeetError::Visit(VisitError::NobodyAnswers { tried })) => {
+        Err(ProbeError::Visit(JoinConnectionError::NobodyAnswers { tried })) => {
             let why = tried.strip_prefix(&format!("{address}: "));
             why.unwrap_or(tried).to_owned()
         }
         Err(error) => error.to_string(),
     });
-    FoundPlace { address, answer }
+    DiscoveredAddress { address, answer }
 }
 
-impl Lookout for Discovery {
+impl BootstrapDiscovery for Discovery {
     fn places(&self) -> watch::Receiver<Option<Vec<String>>> {
         self.search.places()
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 #[cfg(debug_assertions)]
 use quorate_core::FaultPoint;
-use quorate_core::{DiskError, NodeIdentity, Surroundings};
+use quorate_core::{DiskError, NodeIdentity, Platform};
 use quorate_core::{IoMode, SystemClock, WallClock};
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_raft_store::{Engine, SegmentEngine, SledEngine, StoreError, Tree};
@@ -38,7 +38,7 @@ impl Machine {
     }
 }
 
-impl Surroundings for Machine {
+impl Platform for Machine {
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
         self.dir.load_identity(NodeIdentity::decode)
     }
@@ -102,7 +102,7 @@ impl Surroundings for Machine {
     }
 }
 
-impl replicant::Surroundings for Machine {
+impl replicant::Platform for Machine {
     fn load_identity(&self) -> Result<Option<ReplicantIdentity>, replicant::DiskError> {
         let identity = self.dir.load_identity(ReplicantIdentity::decode);
         identity.map_err(|error| replicant::DiskError(error.to_string()))

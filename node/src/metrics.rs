@@ -7,10 +7,10 @@ use quorate_admin::Metric;
 use quorate_broker::Metrics as BrokerMetrics;
 use quorate_core::CoreNode;
 use quorate_core::{CoreMetrics, Role};
-use quorate_model::ids::{MessageNumber, Revision};
+use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::FullDisk;
 use quorate_model::state::view::ClusterView;
-use quorate_replicant::{Replicant, Standing};
+use quorate_replicant::{Readiness, Replicant};
 
 /// Of what this node has: without a core or a broker, their metrics are not there.
 pub(crate) fn of_node(node: &CoreNode, broker: Option<&BrokerMetrics>) -> Vec<Metric> {
@@ -41,7 +41,7 @@ pub(crate) fn of_node(node: &CoreNode, broker: Option<&BrokerMetrics>) -> Vec<Me
 
 /// Of a replicant and its broker.
 pub(crate) fn of_replicant(node: &Replicant, broker: Option<&BrokerMetrics>) -> Vec<Metric> {
-    let is_ready = *node.watch_standing().borrow() == Standing::Ready;
+    let is_ready = *node.watch_standing().borrow() == Readiness::Ready;
     let mut metrics = vec![
         build_info(),
         refusals(node.refusals()),
@@ -147,8 +147,8 @@ fn of_core(core: &CoreMetrics) -> [Metric; 8] {
     ]
 }
 
-fn of_log(held: &[(Range<MessageNumber>, u64)]) -> [Metric; 2] {
-    let by_shard = |value: fn(&(Range<MessageNumber>, u64)) -> u64| {
+fn of_log(held: &[(Range<Offset>, u64)]) -> [Metric; 2] {
+    let by_shard = |value: fn(&(Range<Offset>, u64)) -> u64| {
         let shards = held.iter().enumerate();
         shards.map(move |(number, held)| (number.to_string(), value(held)))
     };

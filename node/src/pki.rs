@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate_conf::Pki;
 use quorate_core::{SystemClock, WallClock};
-use quorate_transport::{Credentials, CredentialsError, Distrust};
+use quorate_transport::{Credentials, CredentialsError, UntrustedReason};
 use rustls_pki_types::pem::{Error as PemError, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -21,7 +21,7 @@ pub(crate) enum PkiError {
     #[error("transport.cert, transport.key and transport.ca: {0}")]
     Credentials(#[from] CredentialsError),
     #[error("transport.cert ({path}) is of no use under transport.ca: {why}")]
-    Distrusted { path: String, why: Distrust },
+    Distrusted { path: String, why: UntrustedReason },
 }
 
 pub(crate) fn load(pki: &Pki) -> Result<Credentials, PkiError> {

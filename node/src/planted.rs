@@ -1,13 +1,13 @@
 //! A bug to run with, for tests of those who look for bugs.
 
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 
 /// As the variable says, in a build that can have one.
-pub(crate) fn planted() -> Planted {
-    if !Planted::IS_POSSIBLE {
-        return Planted::NOTHING;
+pub(crate) fn planted() -> ActiveMutant {
+    if !ActiveMutant::IS_POSSIBLE {
+        return ActiveMutant::NOTHING;
     }
-    std::env::var("PLANT_QUORATE_MUTANT").map_or(Planted::NOTHING, |name| {
-        Planted::named(&name).unwrap_or_else(|why| panic!("{why}"))
+    std::env::var("PLANT_QUORATE_MUTANT").map_or(ActiveMutant::NOTHING, |name| {
+        ActiveMutant::named(&name).unwrap_or_else(|why| panic!("{why}"))
     })
 }

@@ -1,15 +1,15 @@
 //! What went wrong, in the words and with the exit code that users get.
 
 use quorate_admin::api::{Code, Problem};
-use quorate_core::{InitError, JoinError, LeaveError, NodeError, QueryError, WorkError};
+use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, QueryError};
 use quorate_core::{ProposeError, StartError};
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::rules::{JoinRefusal, LeaveRefusal};
 use quorate_model::state::reply::Rejection;
 use quorate_raft_store::{RECOVERY_ADVICE, StoreError};
 use quorate_replicant::ReplicantError;
-use quorate_transport::admission::{AdmissionRefusal, AskError};
-use quorate_transport::{CredentialsError, VisitError};
+use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
+use quorate_transport::{CredentialsError, JoinConnectionError};
 
 use crate::data_dir::DataDirError;
 use crate::pki::PkiError;
@@ -26,10 +26,10 @@ const EMPTY_DIR: &str = "start that node, and it forms the cluster; if it is gon
      one, remove its data directory, which holds nothing yet, and start it again";
 const STATUS: &str = "see which nodes answer: quorate cluster status";
 
-pub(crate) fn of_work(error: &WorkError) -> Problem {
+pub(crate) fn of_work(error: &OperationError) -> Problem {
     match error {
-        WorkError::Join(error) => of_join(error),
-        WorkError::Leave(error) => of_leave(error),
+        OperationError::Join(error) => of_join(error),
+        OperationError::Leave(error) => of_leave(error),
     }
 }
 
@@ -53,47 +53,47 @@ pub(crate) fn of_join(error: &JoinError) -> Problem {
     }
 }
 
-pub(crate) fn of_asking(error: &AskError) -> Problem {
+pub(crate) fn of_asking(error: &AdmissionError) -> Problem {
     let told = |code| Problem::new(code, error.to_string());
     match error {
-        AskError::NoProof => told(Code::Usage)
+        AdmissionError::NoProof => told(Code::Usage)
             .with_hint("make a token on a core of that cluster: quorate token create --role core"),
-        AskError::Token(_) => told(Code::Usage).with_hint(NEW_TOKEN),
-        AskError::Visit { error: visit, .. } => of_visit(told(code_of_visit(visit)), visit),
-        AskError::Refused { refusal, .. } => of_admission(error, refusal),
-        AskError::Unanswered { .. } => told(Code::TryAgain).with_hint(STATUS),
-        AskError::NoCookieBack { .. } => told(Code::NotAllowed)
+        AdmissionError::Token(_) => told(Code::Usage).with_hint(NEW_TOKEN),
+        AdmissionError::Visit { error: visit, .. } => of_visit(told(code_of_visit(visit)), visit),
+        AdmissionError::Refused { refusal, .. } => of_admission(error, refusal),
+        AdmissionError::Unanswered { .. } => told(Code::TryAgain).with_hint(STATUS),
+        AdmissionError::NoCookieBack { .. } => told(Code::NotAllowed)
             .with_hint("check the address: whoever answers is not of your cluster"),
-        AskError::Unusable { .. } => {
+        AdmissionError::Unusable { .. } => {
             told(Code::Unavailable).with_hint("run the same version on both nodes")
         }
-        AskError::Itself { .. } => {
+        AdmissionError::Itself { .. } => {
             told(Code::Usage).with_hint("name a core of the cluster that this node is to join")
         }
-        AskError::TowardsReplicant { .. } => told(Code::NotAllowed)
+        AdmissionError::TowardsReplicant { .. } => told(Code::NotAllowed)
             .with_hint("replicants let nobody in; name a core of that cluster with --core"),
-        AskError::OtherPki { .. } | AskError::NoPki { .. } => {
+        AdmissionError::OtherPki { .. } | AdmissionError::NoPki { .. } => {
             told(Code::Configuration).with_hint(THEIR_FILES)
         }
-        AskError::Key(_) => told(Code::Internal),
+        AdmissionError::Key(_) => told(Code::Internal),
     }
 }
 
-const fn code_of_visit(error: &VisitError) -> Code {
+const fn code_of_visit(error: &JoinConnectionError) -> Code {
     match error {
-        VisitError::OtherAuthority { .. } => Code::NotAllowed,
-        VisitError::Timeout { .. } => Code::TryAgain,
-        VisitError::NobodyAnswers { .. }
-        | VisitError::NoNode(_)
-        | VisitError::Closed(_)
-        | VisitError::Credentials(_)
-        | VisitError::Endpoint(_) => Code::Unavailable,
+        JoinConnectionError::OtherAuthority { .. } => Code::NotAllowed,
+        JoinConnectionError::Timeout { .. } => Code::TryAgain,
+        JoinConnectionError::NobodyAnswers { .. }
+        | JoinConnectionError::NoNode(_)
+        | JoinConnectionError::Closed(_)
+        | JoinConnectionError::Credentials(_)
+        | JoinConnectionError::Endpoint(_) => Code::Unavailable,
     }
 }
 
-fn of_visit(problem: Problem, error: &VisitError) -> Problem {
+fn of_visit(problem: Problem, error: &JoinConnectionError) -> Problem {
     match error {
-        VisitError::OtherAuthority { .. } => {
+        JoinConnectionError::OtherAuthority { .. } => {
             problem.with_hint("use a token of the cluster that this address belongs to")
         }
         _ => problem.with_hint(
@@ -102,7 +102,7 @@ fn of_visit(problem: Problem, error: &VisitError) -> Problem {
     }
 }
 
-fn of_admission(error: &AskError, refusal: &AdmissionRefusal) -> Problem {
+fn of_admission(error: &AdmissionError, refusal: &AdmissionRefusal) -> Problem {
     let told = |code| Problem::new(code, error.to_string());
     match refusal {
         AdmissionRefusal::Token(_) | AdmissionRefusal::WrongProof => {

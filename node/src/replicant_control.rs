@@ -8,11 +8,11 @@ use quorate_admin::api::{
     self, ClusterStatus, Code, CreateTokenRequest, DiscoveryStatus, HistoryEvent, JoinRequest,
     NewToken, Phase, Problem, ThisNode, TokenInfo,
 };
-use quorate_admin::{Check, ClientControl, Control, Metric, Reply};
+use quorate_admin::{AdminService, Check, ClientService, Metric, Reply};
 use quorate_conf::Config;
-use quorate_core::Sought;
-use quorate_replicant::{EnterError, Replicant, Standing};
-use quorate_wiring::Member;
+use quorate_core::BootstrapStatus;
+use quorate_replicant::{JoinError, Readiness, Replicant};
+use quorate_wiring::ClusterHandle;
 use tokio::time::Instant;
 
 use crate::clients::Clients;
@@ -37,7 +37,7 @@ impl ReplicantControl {
     ) -> Self {
         Self {
             discovery,
-            clients: Clients::new(Member::Replicant(node.clone())),
+            clients: Clients::new(ClusterHandle::Replicant(node.clone())),
             node,
             config,
             broker,
@@ -47,9 +47,9 @@ impl ReplicantControl {
     /// Why it is in no cluster yet, or does not reach its own.
     fn obstacle(&self) -> Option<String> {
         match self.node.obstacle()? {
-            EnterError::NoCore => {
+            JoinError::NoCore => {
                 let problem = self.discovery.as_ref().and_then(|it| it.problem());
-                problem.or_else(|| Some(EnterError::NoCore.to_string()))
+                problem.or_else(|| Some(JoinError::NoCore.to_string()))
             }
             obstacle => Some(obstacle.to_string()),
         }
@@ -94,7 +94,7 @@ fn for_cores<T: Send + 'static>() -> Reply<'static, T> {
     std::future::ready(Err(problem)).boxed()
 }
 
-impl Control for ReplicantControl {
+impl AdminService for ReplicantControl {
     fn status(&self) -> Reply<'_, ClusterStatus> {
         async move {
             let reports = self.node.reports().await;
@@ -148,13 +148,13 @@ impl Control for ReplicantControl {
         std::future::ready(Err(problem)).boxed()
     }
 
-    fn work(&self) -> Reply<'_, Option<api::Work>> {
+    fn work(&self) -> Reply<'_, Option<api::Operation>> {
         std::future::ready(Ok(None)).boxed()
     }
 
     fn discovery(&self) -> Reply<'_, Option<DiscoveryStatus>> {
         let discovery = self.discovery.as_ref();
-        let sought = Sought {
+        let sought = BootstrapStatus {
             met: Vec::new(),
             waits_for: self.obstacle(),
         };
@@ -191,7 +191,7 @@ impl Control for ReplicantControl {
         for_cores()
     }
 
-    fn clients(&self) -> &dyn ClientControl {
+    fn clients(&self) -> &dyn ClientService {
         &self.clients
     }
 
@@ -223,7 +223,7 @@ impl Control for ReplicantControl {
             check_lease(lease),
             check(
                 "ready",
-                standing == Standing::Ready,
+                standing == Readiness::Ready,
                 format!("this node is {}", status::standing_in_words(standing)),
             ),
         ];

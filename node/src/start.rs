@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_admin::api::{Code, Problem};
-use quorate_admin::{AdminSocket, Control, serve_tcp, serve_unix};
-use quorate_broker::{Neighbours, Tenure};
+use quorate_admin::{AdminService, AdminSocket, serve_tcp, serve_unix};
+use quorate_broker::{Peers, ServingLease};
 use quorate_conf::{ByteSize, Config, HumanDuration, Isolation, Loaded};
-use quorate_core::{Beginning, CoreNode, NodeError, NodeSettings, Surroundings};
-use quorate_core::{CoreConfig, MostWaiting, SystemClock};
+use quorate_core::{BacklogQuota, CoreConfig, SystemClock};
+use quorate_core::{BootstrapMode, CoreNode, NodeError, NodeSettings, Platform};
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::rules::AutocleanPolicy;
 use quorate_replicant::{Replicant, ReplicantSettings};
 use quorate_transport::{
     CookieKey, Credentials, Environment, PROTOCOLS, ProtocolRange, TokenError, TransportConfig,
 };
-use quorate_wiring::{Heeding, Member, fence, send_away};
+use quorate_wiring::{BrokerObserver, ClusterHandle, fence, send_away};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -82,7 +82,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     let pki = config.transport.pki.as_ref().map(pki::load).transpose();
     let pki = pki.map_err(|error| problems::of_pki(&error))?;
     let metrics = BrokerMetrics::default();
-    let neighbours = Neighbours::default();
+    let neighbours = Peers::default();
     let machine = Arc::new(Machine::new(dir, config.transport.bind));
     let cookie = cookie(&config);
     let discovery = Discovery::start(&config, cookie.as_ref(), &machine);
@@ -110,7 +110,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     );
     let (stop_mqtt, mqtt_stopping) = watch::channel(false);
     // Until it is known that the node may serve.
-    neighbours.serve(Tenure::Over);
+    neighbours.serve(ServingLease::Over);
     let goes_on = config.cluster.isolation == Isolation::Serve;
     tokio::spawn(fence(member.clone(), neighbours.clone(), goes_on));
     let grace = config.cluster.isolation_grace.get();
@@ -152,14 +152,14 @@ struct Parts {
     cookie: Option<CookieKey>,
     discovery: Option<Arc<Discovery>>,
     metrics: BrokerMetrics,
-    neighbours: Neighbours,
+    neighbours: Peers,
 }
 
 /// The node in its role, and what the admin API can ask of it.
 async fn start_member(
     config: &Config,
     parts: Parts,
-) -> Result<(Member, Arc<dyn Control>), Problem> {
+) -> Result<(ClusterHandle, Arc<dyn AdminService>), Problem> {
     let machine = Arc::clone(&parts.machine);
     // A port that is taken shows before a first start has chosen a name.
     let free = machine.bind().map(drop);
@@ -171,14 +171,14 @@ async fn start_member(
         let node = Replicant::start(settings, machine);
         let node = node.map_err(|error| problems::of_replicant(&error))?;
         let control = ReplicantControl::new(node.clone(), conf, metrics, discovery);
-        return Ok((Member::Replicant(node), Arc::new(control)));
+        return Ok((ClusterHandle::Replicant(node), Arc::new(control)));
     }
-    let heeding = Arc::new(Heeding::new(parts.neighbours.clone()));
+    let heeding = Arc::new(BrokerObserver::new(parts.neighbours.clone()));
     let settings = core_settings(config, parts);
     let node = CoreNode::start(settings, machine, Arc::new(SystemClock), heeding).await;
     let node = node.map_err(|error| problems::of_node(&error))?;
     let control = NodeControl::new(node.clone(), conf, metrics, discovery);
-    Ok((Member::Core(node), Arc::new(control)))
+    Ok((ClusterHandle::Core(node), Arc::new(control)))
 }
 
 fn cookie(config: &Config) -> Option<CookieKey> {
@@ -229,7 +229,7 @@ fn core_settings(config: &Config, parts: Parts) -> NodeSettings {
     } = parts;
     let max_log_bytes = config.sessions.max_log_bytes.bytes();
     let max_message_age = config.sessions.max_message_age.map(HumanDuration::get);
-    let most_waiting = MostWaiting {
+    let most_waiting = BacklogQuota {
         messages: config.sessions.max_backlog_messages.map(u64::from),
         bytes: config.sessions.max_backlog_bytes.map(ByteSize::bytes),
     };
@@ -248,8 +248,8 @@ fn core_settings(config: &Config, parts: Parts) -> NodeSettings {
         advertise: vec![config.transport.advertise.to_string()],
         version: env!("CARGO_PKG_VERSION").to_owned(),
         beginning: match parts.discovery {
-            Some(discovery) => Beginning::Together(discovery),
-            None => Beginning::Alone,
+            Some(discovery) => BootstrapMode::Together(discovery),
+            None => BootstrapMode::Alone,
         },
         shards: SHARDS,
         timing: config.cluster.timing.values(),
@@ -298,7 +298,7 @@ fn replicant_settings(config: &Config, parts: Parts) -> Result<ReplicantSettings
         transport: transport_config(config),
         environment: Environment::system(seed(&machine)),
         hash_seed: seed(&machine),
-        heed: Arc::new(Heeding::new(neighbours.clone())),
+        heed: Arc::new(BrokerObserver::new(neighbours.clone())),
         courier: Arc::new(neighbours),
         clients: Arc::new(move || metrics.clients()),
     })

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use quorate_admin::api::{ClusterStatus, HistoryEvent, NodeState, NodeStatus, Quorum, ThisNode};
 use quorate_conf::Config;
 use quorate_core::Role;
-use quorate_core::{NodeReport, Phase, TierStatus};
+use quorate_core::{ClusterReport, NodeReport, Phase};
 use quorate_model::cluster::Cluster;
 use quorate_model::cluster::event::{Event, EventKind};
 use quorate_model::cluster::member::{Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_replicant::Standing;
+use quorate_replicant::Readiness;
 
-pub(crate) fn of_tier(tier: &TierStatus, this_node: ThisNode) -> ClusterStatus {
+pub(crate) fn of_tier(tier: &ClusterReport, this_node: ThisNode) -> ClusterStatus {
     // Known to lead is who says so, not who led when it was last heard of.
     let leads = |node: &NodeId| {
         let report = tier.reports.get(node);
@@ -91,12 +91,12 @@ pub(crate) fn of_view(
     }
 }
 
-pub(crate) const fn standing_in_words(standing: Standing) -> &'static str {
+pub(crate) const fn standing_in_words(standing: Readiness) -> &'static str {
     match standing {
-        Standing::Outside => "in no cluster yet",
-        Standing::CatchingUp => "catching up",
-        Standing::Ready => "ready",
-        Standing::Fenced => "fenced: no leader has heard of it for a while",
+        Readiness::Outside => "in no cluster yet",
+        Readiness::CatchingUp => "catching up",
+        Readiness::Ready => "ready",
+        Readiness::Fenced => "fenced: no leader has heard of it for a while",
     }
 }
 

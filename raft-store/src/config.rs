@@ -1,4 +1,4 @@
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 
 /// How the store works; plain values, already validated.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub struct StoreConfig {
     /// Where snapshots are encoded.
     pub offload: Offload,
     /// The one planted bug of this run.
-    pub planted: Planted,
+    pub planted: ActiveMutant,
 }
 
 /// Where work runs that would hold up an async thread.
@@ -38,7 +38,7 @@ impl Default for StoreConfig {
             queue_jobs: 1024,
             snapshot_group_bytes: 1 << 20,
             offload: Offload::Blocking,
-            planted: Planted::NOTHING,
+            planted: ActiveMutant::NOTHING,
         }
     }
 }

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::{fmt, io, thread};
 
-use quorate_model::mutant::{Mutant, Planted};
+use quorate_model::mutant::{ActiveMutant, Mutant};
 use tokio::sync::mpsc;
 
 use crate::job::Job;
@@ -19,7 +19,7 @@ const ROUND_JOBS: usize = 4096;
 pub struct IoWorker<C: StoreTypes> {
     jobs: mpsc::Receiver<Job<C>>,
     writer: Writer<C>,
-    planted: Planted,
+    planted: ActiveMutant,
 }
 
 impl<C: StoreTypes> IoWorker<C> {

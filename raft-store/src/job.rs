@@ -37,14 +37,14 @@ pub(crate) enum Job<C: StoreTypes> {
     /// openraft purges before the snapshot it installs is stored.
     Purge { upto: LogId<u64> },
     /// Removes a range of keys in slices, in the background.
-    Sweep(Sweep),
+    Sweep(RangeDelete),
     /// A snapshot could not be installed: the node is about to stop.
     Abandon { error: StoreError },
 }
 
 /// A range of keys to remove, in ascending order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Sweep {
+pub(crate) struct RangeDelete {
     pub(crate) tree: Tree,
     pub(crate) from: Vec<u8>,
     /// Exclusive.

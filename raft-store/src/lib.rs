@@ -55,7 +55,7 @@ pub use health::StoreHealth;
 pub use io_worker::IoWorker;
 pub use log_reader::LogReader;
 pub use log_store::LogStore;
-pub use machine::{Capture, Image, Machine, MachineError};
+pub use machine::{Capture, Machine, MachineError, SnapshotEncoder};
 pub use memory_engine::MemoryEngine;
 pub use meter::StoreMeter;
 pub use open::{OpenedStore, open};

@@ -42,13 +42,13 @@ pub trait Machine: Send + Sync + 'static {
 
 /// What a snapshot is made of.
 pub struct Capture {
-    pub image: Box<dyn Image>,
+    pub image: Box<dyn SnapshotEncoder>,
     /// The entry after which the state was like that, a landmark; none if that is the newest.
     pub after: Option<u64>,
 }
 
 /// A state at one point in time, encoded piece by piece.
-pub trait Image: Send + 'static {
+pub trait SnapshotEncoder: Send + 'static {
     /// The next chunk, about 100 KiB unless a single row is larger; `None` at the
     /// end.
     fn next_chunk(&mut self) -> Option<Vec<u8>>;

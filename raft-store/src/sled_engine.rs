@@ -12,7 +12,7 @@ use crate::batches::BATCH_BYTES;
 use crate::parts::PART_LIMIT;
 use crate::sled_digest::SledDigest;
 use crate::sled_disk::SledDisk;
-use crate::sled_watch::SledWatch;
+use crate::sled_watch::SledWatchdog;
 use crate::watermark::Watermark;
 use crate::{Engine, Pair, StoreError, Tree, Write, batches, sled_disk};
 
@@ -63,7 +63,7 @@ pub struct SledEngine {
     /// Weight of what was written since the last flush.
     unflushed_bytes: AtomicUsize,
     failure: OnceLock<StoreError>,
-    watch: ManuallyDrop<SledWatch>,
+    watch: ManuallyDrop<SledWatchdog>,
 }
 
 /// What the next start uses to detect lost writes.
@@ -109,7 +109,7 @@ impl SledEngine {
         disk.sync()?;
         sled_disk::finish(path)?;
         let position = log_position(&db);
-        let watch = SledWatch::start(db.clone())
+        let watch = SledWatchdog::start(db.clone())
             .map_err(|error| StoreError::disk("watch", disk.data_path().display(), error))?;
         Ok(Self {
             db: ManuallyDrop::new(db),

@@ -11,13 +11,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// waits for that write: a flush would then wait for ever. Another flush
 /// finds the error and wakes them all.
 #[derive(Debug)]
-pub(crate) struct SledWatch {
+pub(crate) struct SledWatchdog {
     saw_an_error: Arc<AtomicBool>,
     stop: Mutex<Option<mpsc::SyncSender<()>>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl SledWatch {
+impl SledWatchdog {
     pub(crate) fn start(db: sled::Db) -> io::Result<Self> {
         let saw_an_error = Arc::new(AtomicBool::new(false));
         let (stop, stopped) = mpsc::sync_channel(1);
@@ -45,7 +45,7 @@ impl SledWatch {
     }
 }
 
-impl Drop for SledWatch {
+impl Drop for SledWatchdog {
     fn drop(&mut self) {
         self.stop
             .lock()

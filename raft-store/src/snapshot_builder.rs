@@ -6,7 +6,7 @@ use openraft::{RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError};
 use crate::meter::MeterPosition;
 use crate::snapshot_store::{SnapshotStore, as_snapshot};
 use crate::state_machine_store::Captured;
-use crate::{Image, Offload, StoreError, StoreMeter, StoreTypes};
+use crate::{Offload, SnapshotEncoder, StoreError, StoreMeter, StoreTypes};
 
 /// Encodes and stores one captured state, while applying goes on.
 pub struct SnapshotBuilder<C: StoreTypes> {
@@ -60,9 +60,9 @@ impl<C: StoreTypes> SnapshotBuilder<C> {
 }
 
 async fn next_chunk(
-    mut image: Box<dyn Image>,
+    mut image: Box<dyn SnapshotEncoder>,
     offload: Offload,
-) -> Result<(Box<dyn Image>, Option<Vec<u8>>), StoreError> {
+) -> Result<(Box<dyn SnapshotEncoder>, Option<Vec<u8>>), StoreError> {
     match offload {
         Offload::Inline => {
             let chunk = image.next_chunk();

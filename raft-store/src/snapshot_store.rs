@@ -6,7 +6,7 @@ use openraft::{EmptyNode, Snapshot, SnapshotMeta};
 use quorate_model::protocol::frame;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::job::{Job, Sweep};
+use crate::job::{Job, RangeDelete};
 use crate::record::SnapshotRecord;
 use crate::snapshot_file::ChunkHasher;
 use crate::{
@@ -191,7 +191,7 @@ impl<C: StoreTypes> SnapshotStore<C> {
 
     /// Lets the worker remove the chunks of one snapshot when it has time.
     async fn sweep(&self, sequence: u64) -> Result<(), StoreError> {
-        let sweep = Sweep {
+        let sweep = RangeDelete {
             tree: Tree::Snapshot,
             from: keys::snapshot(sequence),
             to: keys::snapshot(sequence + 1),

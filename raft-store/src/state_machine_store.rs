@@ -13,8 +13,8 @@ use quorate_model::mutant::Mutant;
 use crate::machine::AnyMachine;
 use crate::snapshot_store::SnapshotStore;
 use crate::{
-    Capture, Image, MachineError, Offload, SnapshotBuilder, SnapshotFile, StoreConfig, StoreError,
-    StoreHealth, StoreMeter, StoreTypes,
+    Capture, MachineError, Offload, SnapshotBuilder, SnapshotEncoder, SnapshotFile, StoreConfig,
+    StoreError, StoreHealth, StoreMeter, StoreTypes,
 };
 
 /// What the log costs on disk beyond the payload, about.
@@ -30,13 +30,13 @@ pub struct StateMachineStore<C: StoreTypes> {
     meter: StoreMeter,
     config: StoreConfig,
     /// The state before the newest entry, for the planted bug.
-    outdated: Mutex<Option<Box<dyn Image>>>,
+    outdated: Mutex<Option<Box<dyn SnapshotEncoder>>>,
 }
 
 pub(crate) type SharedMachine<C> = Arc<RwLock<dyn AnyMachine<<C as RaftTypeConfig>::R>>>;
 
 /// A copy of the state, and where the log stood then.
-pub(crate) type Captured = (Box<dyn Image>, Applied);
+pub(crate) type Captured = (Box<dyn SnapshotEncoder>, Applied);
 
 /// Up to where the machine's state reaches.
 #[derive(Clone, Debug, Default)]
@@ -193,7 +193,7 @@ impl<C: StoreTypes> StateMachineStore<C> {
         Ok(())
     }
 
-    fn take_outdated(&self) -> Option<Box<dyn Image>> {
+    fn take_outdated(&self) -> Option<Box<dyn SnapshotEncoder>> {
         self.outdated.lock().ok().and_then(|mut image| image.take())
     }
 }

@@ -5,7 +5,7 @@ use openraft::LogId;
 use openraft::storage::LogFlushed;
 use tokio::sync::oneshot;
 
-use crate::job::{Job, Sweep};
+use crate::job::{Job, RangeDelete};
 use crate::log_reader::LogShared;
 use crate::recovery::successor;
 use crate::{Engine, StoreError, StoreTypes, Tree, Write, batches, keys, record};
@@ -40,7 +40,7 @@ pub(crate) struct Writer<C: StoreTypes> {
     held: VecDeque<Job<C>>,
     /// Held jobs that may go on now.
     released: VecDeque<Job<C>>,
-    sweeps: VecDeque<Sweep>,
+    sweeps: VecDeque<RangeDelete>,
     /// How far the log is committed by the note on the disk.
     committed: Option<LogId<u64>>,
     /// Since the last sweep.
@@ -308,7 +308,7 @@ impl<C: StoreTypes> Writer<C> {
         }]);
         self.write(round);
         self.log_end = self.log_end.max(upto.index + 1);
-        self.sweeps.push_back(Sweep {
+        self.sweeps.push_back(RangeDelete {
             tree: Tree::Log,
             from: Vec::new(),
             to: keys::log(upto.index + 1),

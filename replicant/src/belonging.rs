@@ -14,10 +14,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
-use quorate_model::protocol::control::{ControlAnswer, ControlRefusal, ControlRequest};
+use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
 use quorate_transport::{
-    Caller, Credentials, FlowReceiver, Hello, KnownPeer, Parts, Refusal, Serve, Service, Transport,
-    TransportError, hand_over,
+    Caller, Credentials, Hello, KnownPeer, OneWayReceiver, Refusal, Serve, Service, Transport,
+    TransportError, TransportParts, hand_over,
 };
 use tokio::time::Instant;
 
@@ -144,7 +144,7 @@ async fn start_transport(
         }
     };
     let origin = inner.origin();
-    Transport::start(Parts {
+    Transport::start(TransportParts {
         config: settings.transport.clone(),
         environment: settings.environment.clone(),
         socket,
@@ -213,19 +213,19 @@ async fn keep_cores(inner: &Inner) {
 }
 
 impl Inner {
-    pub(crate) async fn answer(&self, request: ControlRequest) -> ControlAnswer {
+    pub(crate) async fn answer(&self, request: ControlRequest) -> ControlResponse {
         match request {
-            ControlRequest::Report => ControlAnswer::Report(self.report()),
+            ControlRequest::Report => ControlResponse::Report(self.report()),
             ControlRequest::Describe { clients } => {
-                ControlAnswer::Described(self.settings.courier.describe(clients).await)
+                ControlResponse::Described(self.settings.courier.describe(clients).await)
             }
             _ => for_cores(),
         }
     }
 }
 
-fn for_cores() -> ControlAnswer {
-    ControlAnswer::Refused(ControlRefusal::NotAllowed {
+fn for_cores() -> ControlResponse {
+    ControlResponse::Refused(ControlRefusal::NotAllowed {
         detail: String::from("it is for cores to answer that"),
     })
 }
@@ -240,7 +240,7 @@ impl Serve for Services {
             let answer = match (service, ControlRequest::decode(&request)) {
                 (Service::Control, Ok(request)) => inner.answer(request).await,
                 (Service::Control, Err(error)) => {
-                    ControlAnswer::Refused(ControlRefusal::Malformed {
+                    ControlResponse::Refused(ControlRefusal::Malformed {
                         detail: error.to_string(),
                     })
                 }
@@ -255,7 +255,7 @@ impl Serve for Services {
         &self,
         peer: KnownPeer,
         service: Service,
-        flow: FlowReceiver,
+        flow: OneWayReceiver,
     ) -> BoxFuture<'static, ()> {
         let courier = Arc::clone(&self.0.settings.courier);
         hand_over(courier, peer, service, flow).boxed()

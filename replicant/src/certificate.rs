@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_model::protocol::control::{Certified, ControlAnswer, ControlRequest, Held};
+use quorate_model::protocol::control::{
+    ControlRequest, ControlResponse, HeldCredentials, IssuedCredentials,
+};
 use quorate_transport::admission::StoredCredentials;
 use quorate_transport::{Service, Transport};
 
@@ -49,26 +51,26 @@ pub(crate) async fn keep(inner: &Inner, transport: &Transport) {
 }
 
 /// What the core that is followed has for this node; none if it does not answer.
-async fn ask(inner: &Inner, transport: &Transport) -> Option<Option<Certified>> {
+async fn ask(inner: &Inner, transport: &Transport) -> Option<Option<IssuedCredentials>> {
     let (core, _) = inner.followed.borrow().clone()?;
     let credentials = inner.identity().membership?.credentials;
     let trusted = credentials.authorities.iter().map(|(serial, _)| *serial);
-    let held = Box::new(Held {
+    let held = Box::new(HeldCredentials {
         signer: credentials.signer(),
         trusted: trusted.collect(),
         issued: credentials.issued,
     });
     let request = ControlRequest::Certify { held }.encode().into();
     let answer = transport.call(core, Service::Control, request, PATIENCE);
-    match ControlAnswer::decode(&answer.await.ok()?) {
+    match ControlResponse::decode(&answer.await.ok()?) {
         // The operator renews certificates of their own.
-        Ok(ControlAnswer::Certified(_)) if inner.settings.pki.is_some() => Some(None),
-        Ok(ControlAnswer::Certified(certified)) => Some(certified),
+        Ok(ControlResponse::Certified(_)) if inner.settings.pki.is_some() => Some(None),
+        Ok(ControlResponse::Certified(certified)) => Some(certified),
         _ => None,
     }
 }
 
-fn take(inner: &Inner, transport: &Transport, certified: Certified) -> bool {
+fn take(inner: &Inner, transport: &Transport, certified: IssuedCredentials) -> bool {
     let Some(membership) = inner.identity().membership else {
         return true;
     };

@@ -12,7 +12,7 @@ const SETTLED: Duration = Duration::from_secs(20);
 /// Replicants spread over the cores without speaking to each other: each has an order of its
 /// own, drawn from the ids of both. It follows the first that answers.
 #[derive(Debug)]
-pub(crate) struct Compass {
+pub(crate) struct CoreSelector {
     node: NodeId,
     /// Those that failed, until when they are passed over.
     failed: Vec<(NodeId, Instant)>,
@@ -20,7 +20,7 @@ pub(crate) struct Compass {
     present: Option<(NodeId, Instant)>,
 }
 
-impl Compass {
+impl CoreSelector {
     pub(crate) const fn new(node: NodeId) -> Self {
         Self {
             node,
@@ -97,7 +97,7 @@ mod tests {
         let (cores, now) = (cores(&[11, 12, 13]), Instant::now());
         let mut followers = BTreeMap::<NodeId, u32>::new();
         for replicant in 0..3_000 {
-            let mut compass = Compass::new(NodeId::new(replicant));
+            let mut compass = CoreSelector::new(NodeId::new(replicant));
             *followers
                 .entry(compass.choose(&cores, now).unwrap())
                 .or_default() += 1;
@@ -109,7 +109,7 @@ mod tests {
     fn who_has_lost_its_core_goes_back_after_a_while() {
         let (cores, start) = (cores(&[11, 12, 13]), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut compass = Compass::new(NodeId::new(7));
+        let mut compass = CoreSelector::new(NodeId::new(7));
         let first = compass.choose(&cores, at(0)).unwrap();
         assert_eq!(compass.choose(&cores, at(1)), Some(first));
         compass.fail(first, at(1));
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn somebody_is_asked_though_all_have_failed() {
         let (cores, now) = (cores(&[11, 12]), Instant::now());
-        let mut compass = Compass::new(NodeId::new(7));
+        let mut compass = CoreSelector::new(NodeId::new(7));
         let first = compass.choose(&cores, now).unwrap();
         compass.fail(first, now);
         let second = compass.choose(&cores, now).unwrap();

@@ -9,9 +9,10 @@ use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::NodeId;
 use quorate_transport::admission::{
-    AdmissionRefusal, Applicant, AskError, Asking, MeetError, MeetingRefusal, Seeker, places,
+    AdmissionClient, AdmissionError, AdmissionRefusal, Applicant, ProbeError, ProbeRefusal, Prober,
+    places,
 };
-use quorate_transport::{Backoff, NodeKey, VisitError};
+use quorate_transport::{Backoff, JoinConnectionError, NodeKey};
 use tokio::time::Instant;
 
 use crate::identity::{Membership, ReplicantIdentity};
@@ -23,9 +24,9 @@ const LONG: Duration = Duration::from_secs(15);
 
 /// Why no core has let this replicant in yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum EnterError {
+pub enum JoinError {
     #[error(transparent)]
-    Asking(#[from] AskError),
+    Asking(#[from] AdmissionError),
     #[error("{core} is of the cluster {found}, and this node's configuration says {configured}")]
     OtherCluster {
         core: String,
@@ -36,7 +37,7 @@ pub enum EnterError {
     NoCore,
 }
 
-impl EnterError {
+impl JoinError {
     /// Whether it may go on without anybody's doing: all begin at some time.
     fn is_passing(&self) -> bool {
         match self {
@@ -76,7 +77,7 @@ pub(crate) async fn enter(inner: &Inner) -> Membership {
     }
 }
 
-pub(crate) async fn attempt(inner: &Inner, turn: usize) -> Result<Membership, EnterError> {
+pub(crate) async fn attempt(inner: &Inner, turn: usize) -> Result<Membership, JoinError> {
     let settings = &inner.settings;
     let identity = inner.identity();
     let known = identity.membership.as_ref();
@@ -84,14 +85,14 @@ pub(crate) async fn attempt(inner: &Inner, turn: usize) -> Result<Membership, En
     let found = settings.places.borrow().clone().unwrap_or_default();
     let mut places = places(&found, cores, &settings.transport.dial);
     if places.is_empty() {
-        return Err(EnterError::NoCore);
+        return Err(JoinError::NoCore);
     }
     let place = places.swap_remove(turn % places.len());
     let core = place.name.clone();
     let socket = inner.surroundings.bind_for_visit();
-    let socket = socket.map_err(|error| AskError::Visit {
+    let socket = socket.map_err(|error| AdmissionError::Visit {
         core: core.clone(),
-        error: VisitError::Endpoint(error.to_string()),
+        error: JoinConnectionError::Endpoint(error.to_string()),
     })?;
     let candidate = candidate(inner, &identity)?;
     let applicant = Applicant {
@@ -107,14 +108,14 @@ pub(crate) async fn attempt(inner: &Inner, turn: usize) -> Result<Membership, En
         now: inner.surroundings.now(),
     };
     let addresses = place.addresses.clone();
-    let asking = Asking::begin(applicant, place, socket).await?;
+    let asking = AdmissionClient::begin(applicant, place, socket).await?;
     let found = match asking.cores().await {
         Ok(known) => known.cluster_name,
         Err(error) => return Err(explained(inner, error, &addresses).await),
     };
     // Before it is let in: nobody needs a member that does not want to be one.
     if found != settings.cluster_name {
-        return Err(EnterError::OtherCluster {
+        return Err(JoinError::OtherCluster {
             core,
             found,
             configured: settings.cluster_name.clone(),
@@ -130,11 +131,11 @@ pub(crate) async fn attempt(inner: &Inner, turn: usize) -> Result<Membership, En
 }
 
 /// The cookie of a cluster with another name is wrong like any other; the name says more.
-async fn explained(inner: &Inner, error: AskError, addresses: &[String]) -> EnterError {
+async fn explained(inner: &Inner, error: AdmissionError, addresses: &[String]) -> JoinError {
     let settings = &inner.settings;
     let is_about_cookie = matches!(
         &error,
-        AskError::Refused {
+        AdmissionError::Refused {
             refusal: AdmissionRefusal::WrongCookie,
             ..
         }
@@ -144,7 +145,7 @@ async fn explained(inner: &Inner, error: AskError, addresses: &[String]) -> Ente
     else {
         return error.into();
     };
-    let seeker = Seeker {
+    let seeker = Prober {
         environment: &settings.environment,
         transport: &settings.transport,
         cookie,
@@ -157,18 +158,16 @@ async fn explained(inner: &Inner, error: AskError, addresses: &[String]) -> Ente
         return error.into();
     };
     match seeker.meet(address, socket, None).await {
-        Err(MeetError::Refused(MeetingRefusal::OtherCluster { name })) => {
-            EnterError::OtherCluster {
-                core: address.clone(),
-                found: name,
-                configured: settings.cluster_name.clone(),
-            }
-        }
+        Err(ProbeError::Refused(ProbeRefusal::OtherCluster { name })) => JoinError::OtherCluster {
+            core: address.clone(),
+            found: name,
+            configured: settings.cluster_name.clone(),
+        },
         _ => error.into(),
     }
 }
 
-fn candidate(inner: &Inner, identity: &ReplicantIdentity) -> Result<Candidate, AskError> {
+fn candidate(inner: &Inner, identity: &ReplicantIdentity) -> Result<Candidate, AdmissionError> {
     let settings = &inner.settings;
     let key = NodeKey::restore(identity.key.as_bytes())?;
     Ok(Candidate {
@@ -182,7 +181,7 @@ fn candidate(inner: &Inner, identity: &ReplicantIdentity) -> Result<Candidate, A
 }
 
 /// An id and a key that no cluster has seen.
-pub(crate) fn new_key(random: u128) -> Result<(NodeId, SecretKey), AskError> {
+pub(crate) fn new_key(random: u128) -> Result<(NodeId, SecretKey), AdmissionError> {
     let key = NodeKey::generate()?;
     Ok((
         NodeId::drawn(random as u64),

@@ -4,13 +4,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::protocol::feed::{FeedAnswer, FeedRequest, Follow, StartOver, Steps};
+use quorate_model::protocol::feed::{
+    FeedPoll, FeedRequest, FeedResponse, FeedUpdate, ResyncReason,
+};
 use quorate_model::state::RestoringView;
 use quorate_transport::{Backoff, Service, Transport};
 use tokio::time::Instant;
 
-use crate::compass::Compass;
-use crate::following::{Following, Misfit, PartialEntry};
+use crate::compass::CoreSelector;
+use crate::following::{Divergence, PartialEntry, ViewReplica};
 use crate::inner::{Inner, locked};
 
 /// A core holds a question back for 300 ms at most; one that says nothing for longer than
@@ -34,10 +36,10 @@ enum Parting {
     #[error("{0}")]
     Lost(String),
     #[error("{0}")]
-    StartOver(StartOver),
+    StartOver(ResyncReason),
     /// The view is given up already.
     #[error("{0}")]
-    Misfit(Misfit),
+    Misfit(Divergence),
 }
 
 /// When something was last said.
@@ -57,7 +59,7 @@ impl Said {
 /// Runs until this life of the node ends.
 pub(crate) async fn run(inner: &Inner, transport: &Transport) {
     let node = inner.identity().node;
-    let mut compass = Compass::new(node);
+    let mut compass = CoreSelector::new(node);
     // How many have been lost since one answered.
     let mut lost = 0;
     let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY);
@@ -82,7 +84,7 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
         match parting {
             None => {}
             Some(Parting::StartOver(why)) => {
-                let is_misfit = why == StartOver::OtherHistory;
+                let is_misfit = why == ResyncReason::OtherHistory;
                 if is_misfit {
                     inner.misfits.fetch_add(1, Relaxed);
                     if said_misfit.is_due(Instant::now()) {
@@ -123,7 +125,7 @@ async fn follow(
     inner: &Inner,
     transport: &Transport,
     core: NodeId,
-    compass: &mut Compass,
+    compass: &mut CoreSelector,
     lost: &mut u32,
     backoff: &mut Backoff,
 ) -> Option<Parting> {
@@ -139,8 +141,8 @@ async fn follow(
         let question = inner.question(partial.offset())?;
         let answer = ask(transport, core, &FeedRequest::Follow(question), patience).await;
         let mut steps = match answer {
-            Ok(FeedAnswer::Steps(steps)) => steps,
-            Ok(FeedAnswer::StartOver(why)) => return Some(Parting::StartOver(why)),
+            Ok(FeedResponse::Steps(steps)) => steps,
+            Ok(FeedResponse::StartOver(why)) => return Some(Parting::StartOver(why)),
             Ok(other) => return Some(Parting::Lost(format!("it answered {other:?}"))),
             Err(parting) => return Some(parting),
         };
@@ -179,7 +181,7 @@ fn patience(lost: u32) -> Duration {
     PATIENT.min(SILENT * (1 << doubled))
 }
 
-async fn take(inner: &Inner, steps: Steps) -> Result<(), Misfit> {
+async fn take(inner: &Inner, steps: FeedUpdate) -> Result<(), Divergence> {
     inner.grow(&steps)?;
     if !steps.notices.is_empty() {
         // Before the next question says that they were heeded.
@@ -201,7 +203,7 @@ async fn begin(inner: &Inner, transport: &Transport, core: NodeId) -> Result<(),
         let moment = locked(&inner.lease).ask(Instant::now());
         let request = FeedRequest::Snapshot { piece, moment };
         let (bytes, is_last) = match ask(transport, core, &request, PATIENT).await? {
-            FeedAnswer::Piece { bytes, is_last } => (bytes, is_last),
+            FeedResponse::Piece { bytes, is_last } => (bytes, is_last),
             other => return Err(Parting::Lost(format!("it answered {other:?}"))),
         };
         let taken = restoring.take(&bytes);
@@ -213,7 +215,7 @@ async fn begin(inner: &Inner, transport: &Transport, core: NodeId) -> Result<(),
     }
     let restored = restoring.finish(inner.settings.hash_seed);
     let restored = restored.map_err(|error| Parting::Lost(error.to_string()))?;
-    let following = Following::restored(restored, inner.identity().node);
+    let following = ViewReplica::restored(restored, inner.identity().node);
     // What the cluster told this node meanwhile is not in a snapshot: others may have its clients.
     inner.is_settled.send_replace(false);
     if !inner.begin_view(following) {
@@ -228,23 +230,23 @@ async fn ask(
     core: NodeId,
     request: &FeedRequest,
     timeout: Duration,
-) -> Result<FeedAnswer, Parting> {
+) -> Result<FeedResponse, Parting> {
     let call = transport.call(core, Service::Feed, request.encode().into(), timeout);
     let answer = call
         .await
         .map_err(|error| Parting::Lost(error.to_string()))?;
-    FeedAnswer::decode(&answer).map_err(|error| Parting::Lost(error.to_string()))
+    FeedResponse::decode(&answer).map_err(|error| Parting::Lost(error.to_string()))
 }
 
 impl Inner {
     /// The next question, by which the leader hears of this node; none without a view.
-    fn question(&self, offset: u64) -> Option<Follow> {
+    fn question(&self, offset: u64) -> Option<FeedPoll> {
         let (after, chain) = {
             let following = self.following();
             let following = following.as_ref()?;
             (following.revision(), following.chain())
         };
-        Some(Follow {
+        Some(FeedPoll {
             after,
             chain,
             offset,

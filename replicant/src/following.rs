@@ -2,14 +2,14 @@
 
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::{Digest, NodeId, Revision};
-use quorate_model::protocol::feed::{self, Steps};
+use quorate_model::protocol::feed::{self, FeedUpdate};
 use quorate_model::protocol::frame::FrameError;
 use quorate_model::state::RestoredView;
 use quorate_model::state::change::Change;
 use quorate_model::state::view::ClusterView;
 
 #[derive(Debug)]
-pub(crate) struct Following {
+pub(crate) struct ViewReplica {
     view: ClusterView,
     revision: Revision,
     chain: Digest,
@@ -18,7 +18,7 @@ pub(crate) struct Following {
 /// What a core sent does not fit to what this node has. One of both is wrong, and nobody can
 /// say which: the replicant begins anew.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Misfit {
+pub(crate) enum Divergence {
     #[error("the changes cannot be read: {0}")]
     Unreadable(#[from] FrameError),
     #[error("this view has the digest {found} at revision {revision}, the core's {expected}")]
@@ -33,7 +33,7 @@ pub(crate) enum Misfit {
 
 /// What the steps have changed, for those who act on it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Grown {
+pub(crate) struct ViewUpdate {
     pub(crate) has_other_members: bool,
     pub(crate) removed: Vec<NodeId>,
     pub(crate) banned: Vec<BanSubject>,
@@ -49,7 +49,7 @@ impl PartialEntry {
     }
 
     /// Buffers the page in `steps`, or completes its first entry with the buffered pages.
-    pub(crate) fn reassemble(&mut self, steps: &mut Steps) {
+    pub(crate) fn reassemble(&mut self, steps: &mut FeedUpdate) {
         if !self.0.is_empty()
             && let Some(last_page) = steps.changes.first_mut()
         {
@@ -60,7 +60,7 @@ impl PartialEntry {
     }
 }
 
-impl Following {
+impl ViewReplica {
     pub(crate) fn restored(restored: RestoredView, own: NodeId) -> Self {
         let mut view = restored.view;
         view.set_own(own);
@@ -84,14 +84,14 @@ impl Following {
     }
 
     /// After an error the view is of no use any more.
-    pub(crate) fn grow(&mut self, steps: &Steps) -> Result<Grown, Misfit> {
+    pub(crate) fn grow(&mut self, steps: &FeedUpdate) -> Result<ViewUpdate, Divergence> {
         if steps.revision < self.revision {
-            return Err(Misfit::Backwards {
+            return Err(Divergence::Backwards {
                 from: self.revision,
                 to: steps.revision,
             });
         }
-        let mut grown = Grown::default();
+        let mut grown = ViewUpdate::default();
         for encoded in &steps.changes {
             for change in feed::decode_changes(encoded)? {
                 grown.has_other_members |= change.is_about_members();
@@ -107,7 +107,7 @@ impl Following {
         if let Some(expected) = steps.digest
             && expected != found
         {
-            return Err(Misfit::OtherDigest {
+            return Err(Divergence::OtherDigest {
                 revision: steps.revision,
                 found,
                 expected,
@@ -126,7 +126,7 @@ mod tests {
 
     use super::*;
 
-    fn following() -> Following {
+    fn following() -> ViewReplica {
         let view = ClusterView::new(1);
         let restored = RestoredView {
             digest: view.digest(),
@@ -134,11 +134,11 @@ mod tests {
             revision: Revision::new(5),
             chain: Digest::new(5),
         };
-        Following::restored(restored, NodeId::new(1))
+        ViewReplica::restored(restored, NodeId::new(1))
     }
 
-    fn steps(revision: u64, changes: Vec<Vec<u8>>, digest: Option<Digest>) -> Steps {
-        Steps {
+    fn steps(revision: u64, changes: Vec<Vec<u8>>, digest: Option<Digest>) -> FeedUpdate {
+        FeedUpdate {
             revision: Revision::new(revision),
             chain: Digest::new(u128::from(revision)),
             digest,
@@ -166,13 +166,13 @@ mod tests {
         // One entry was left out, or is another than the core's.
         let short = steps(6, Vec::new(), Some(digest));
         let refused = following().grow(&short);
-        assert!(matches!(refused, Err(Misfit::OtherDigest { .. })));
+        assert!(matches!(refused, Err(Divergence::OtherDigest { .. })));
         let back = following().grow(&steps(4, Vec::new(), None));
-        assert!(matches!(back, Err(Misfit::Backwards { .. })));
+        assert!(matches!(back, Err(Divergence::Backwards { .. })));
         let mut damaged = changes;
         *damaged.last_mut().unwrap() ^= 1;
         let refused = following().grow(&steps(6, vec![damaged], Some(digest)));
-        assert!(matches!(refused, Err(Misfit::Unreadable(_))));
+        assert!(matches!(refused, Err(Divergence::Unreadable(_))));
     }
 
     #[test]

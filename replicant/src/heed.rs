@@ -5,7 +5,7 @@ use quorate_model::cluster::ban::BanSubject;
 use quorate_model::state::notice::Notice;
 use quorate_model::state::view::ClusterView;
 
-pub trait Heed: Send + Sync + 'static {
+pub trait ViewObserver: Send + Sync + 'static {
     /// Members have changed. Nobody else can look at the view meanwhile: it must be quick.
     fn members_changed(&self, view: &ClusterView);
 

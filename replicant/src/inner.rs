@@ -7,22 +7,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 
 use quorate_model::ids::{NodeId, Origin, Revision};
 use quorate_model::protocol::control::{NodeReport, Role};
-use quorate_model::protocol::feed::{Steps, VIEW_EVENTS};
+use quorate_model::protocol::feed::{FeedUpdate, VIEW_EVENTS};
 use quorate_model::state::view::ClusterView;
 use quorate_transport::admission::PeerHint;
-use quorate_transport::{PeerDirectory, Refusals, Transport};
+use quorate_transport::{PeerDirectory, RefusalLog, Transport};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::entering::EnterError;
-use crate::following::{Following, Misfit};
+use crate::entering::JoinError;
+use crate::following::{Divergence, ViewReplica};
 use crate::identity::ReplicantIdentity;
 use crate::lease::Lease;
 use crate::log::LogWriters;
 use crate::node::ReplicantSettings;
 use crate::proposer::Proposer;
-use crate::standing::{Facts, Standing};
-use crate::surroundings::Surroundings;
+use crate::standing::{Readiness, ReadinessInputs};
+use crate::surroundings::Platform;
 
 /// Why a view is of no use any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,12 +34,12 @@ enum Outdated {
 
 pub(crate) struct Inner {
     pub(crate) settings: ReplicantSettings,
-    pub(crate) surroundings: Arc<dyn Surroundings>,
+    pub(crate) surroundings: Arc<dyn Platform>,
     identity: Mutex<ReplicantIdentity>,
     pub(crate) directory: Arc<PeerDirectory>,
-    pub(crate) refusals: Arc<Refusals>,
+    pub(crate) refusals: Arc<RefusalLog>,
     /// None until there is a snapshot.
-    following: RwLock<Option<Following>>,
+    following: RwLock<Option<ViewReplica>>,
     /// Why it does not grow any longer; it stays until there is another one.
     outdated: Mutex<Option<Outdated>>,
     pub(crate) applied: watch::Sender<Revision>,
@@ -55,12 +55,12 @@ pub(crate) struct Inner {
     pub(crate) followed: watch::Sender<Option<(NodeId, Transport)>>,
     pub(crate) proposer: tokio::sync::Mutex<Proposer>,
     pub(crate) log_writers: LogWriters,
-    pub(crate) standing: watch::Sender<Standing>,
+    pub(crate) standing: watch::Sender<Readiness>,
     /// The cluster knows that this life has begun.
     pub(crate) is_announced: watch::Sender<bool>,
     /// It knows also what the clients of this node want.
     pub(crate) is_settled: watch::Sender<bool>,
-    pub(crate) obstacle: Mutex<Option<EnterError>>,
+    pub(crate) obstacle: Mutex<Option<JoinError>>,
     pub(crate) failure: watch::Sender<Option<String>>,
     pub(crate) is_stopping: watch::Sender<bool>,
     /// It has told the cluster that it goes, and does not come back in another life.
@@ -73,7 +73,7 @@ pub(crate) struct Inner {
 impl Inner {
     pub(crate) fn new(
         settings: ReplicantSettings,
-        surroundings: Arc<dyn Surroundings>,
+        surroundings: Arc<dyn Platform>,
         identity: ReplicantIdentity,
     ) -> Self {
         let origin = Origin {
@@ -98,7 +98,7 @@ impl Inner {
             followed: watch::Sender::default(),
             proposer: tokio::sync::Mutex::new(Proposer::new(origin)),
             log_writers: LogWriters::default(),
-            standing: watch::Sender::new(Standing::Outside),
+            standing: watch::Sender::new(Readiness::Outside),
             is_announced: watch::Sender::new(false),
             is_settled: watch::Sender::new(false),
             obstacle: Mutex::default(),
@@ -149,26 +149,26 @@ impl Inner {
         });
     }
 
-    pub(crate) fn following(&self) -> RwLockReadGuard<'_, Option<Following>> {
+    pub(crate) fn following(&self) -> RwLockReadGuard<'_, Option<ViewReplica>> {
         // A view that is half changed has another digest, and is given up for it.
         self.following
             .read()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn following_mut(&self) -> RwLockWriteGuard<'_, Option<Following>> {
+    fn following_mut(&self) -> RwLockWriteGuard<'_, Option<ViewReplica>> {
         self.following
             .write()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Not with one that is older than what this node has told its clients.
-    pub(crate) fn begin_view(&self, following: Following) -> bool {
+    pub(crate) fn begin_view(&self, following: ViewReplica) -> bool {
         let revision = following.revision();
         let is_of_another_history = *locked(&self.outdated) == Some(Outdated::OtherHistory);
         {
             let mut present = self.following_mut();
-            let known = present.as_ref().map(Following::revision);
+            let known = present.as_ref().map(ViewReplica::revision);
             if !is_of_another_history && known.is_some_and(|known| revision < known) {
                 return false;
             }
@@ -200,7 +200,7 @@ impl Inner {
         *locked(&self.outdated) = None;
     }
 
-    pub(crate) fn grow(&self, steps: &Steps) -> Result<(), Misfit> {
+    pub(crate) fn grow(&self, steps: &FeedUpdate) -> Result<(), Divergence> {
         {
             let mut following = self.following_mut();
             let Some(following) = &mut *following else {
@@ -288,7 +288,7 @@ impl Inner {
 
     /// Looks at where this node stands with its cluster.
     pub(crate) fn judge(&self) {
-        let facts = Facts {
+        let facts = ReadinessInputs {
             is_inside: self.followed.borrow().is_some(),
             is_settled: *self.is_settled.borrow(),
             leased_until: locked(&self.lease).until(),
@@ -299,7 +299,7 @@ impl Inner {
             let next = standing.next(&facts, Instant::now());
             let is_other = next != *standing;
             match next {
-                Standing::Fenced if is_other => tracing::warn!(
+                Readiness::Fenced if is_other => tracing::warn!(
                     "no leader has heard of this node for 5.5 s, or it has not caught up since: until then it acknowledges nothing"
                 ),
                 _ if is_other => {
@@ -319,9 +319,9 @@ impl Inner {
             node: identity.node,
             name: identity.name,
             role: match *self.standing.borrow() {
-                Standing::Outside | Standing::CatchingUp => Role::CatchingUp,
-                Standing::Ready => Role::Ready,
-                Standing::Fenced => Role::Fenced,
+                Readiness::Outside | Readiness::CatchingUp => Role::CatchingUp,
+                Readiness::Ready => Role::Ready,
+                Readiness::Fenced => Role::Fenced,
             },
             term: 0,
             leader: None,

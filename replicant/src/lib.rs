@@ -26,10 +26,10 @@ mod proposer;
 mod standing;
 mod surroundings;
 
-pub use entering::EnterError;
-pub use heed::Heed;
+pub use entering::JoinError;
+pub use heed::ViewObserver;
 pub use identity::{Membership, ReplicantIdentity};
 pub use node::{Replicant, ReplicantError, ReplicantSettings};
 pub use proposer::{Committed, ProposeError};
-pub use standing::Standing;
-pub use surroundings::{DiskError, Surroundings};
+pub use standing::Readiness;
+pub use surroundings::{DiskError, Platform};

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_model::message_log::{Dealt, GroupWish, LogAnswer, LogRead, LogRequest, Portion, Take};
+use quorate_model::message_log::{
+    Assignment, GroupFetch, GroupFetchRequest, LogRead, LogRequest, LogResponse, MessageBatch,
+};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
 use quorate_model::state::command::{Command, Request};
@@ -37,19 +39,19 @@ impl Replicant {
 
     /// What has come to a shard that clients of this node want. An error says why there is no
     /// answer now.
-    pub async fn read_log(&self, read: LogRead) -> Result<Portion, FeedRefusal> {
+    pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
         match self.ask_log(&LogRequest::Read(read), READ).await? {
-            LogAnswer::Portion(portion) => Ok(portion),
+            LogResponse::Portion(portion) => Ok(portion),
             _ => Err(undecided("the core answered something else")),
         }
     }
 
     /// What there is for the members that a group has at this node.
-    pub async fn take_for_group(&self, wish: GroupWish) -> Result<Dealt, FeedRefusal> {
+    pub async fn take_for_group(&self, wish: GroupFetch) -> Result<Assignment, FeedRefusal> {
         let by = self.inner.origin();
-        let take = Take { by, wish };
+        let take = GroupFetchRequest { by, wish };
         match self.ask_log(&LogRequest::Take(take), TAKE).await? {
-            LogAnswer::Dealt(dealt) => Ok(dealt),
+            LogResponse::Dealt(dealt) => Ok(dealt),
             _ => Err(undecided("the core answered something else")),
         }
     }
@@ -58,7 +60,7 @@ impl Replicant {
         &self,
         request: &LogRequest,
         patience: Duration,
-    ) -> Result<LogAnswer, FeedRefusal> {
+    ) -> Result<LogResponse, FeedRefusal> {
         // Before that, cores do not know what clients of this life want, and would leave it out.
         if !*self.inner.is_settled.borrow() {
             return Err(undecided("this node's clients are not announced yet"));
@@ -73,8 +75,8 @@ impl Replicant {
             answer = answer => answer.map_err(undecided)?,
             _ = switched => return Err(undecided("the replicant switched to another core")),
         };
-        match LogAnswer::decode(&answer).map_err(undecided)? {
-            LogAnswer::Refused(refusal) => Err(refusal),
+        match LogResponse::decode(&answer).map_err(undecided)? {
+            LogResponse::Refused(refusal) => Err(refusal),
             answer => Ok(answer),
         }
     }
@@ -102,9 +104,9 @@ impl Inner {
             commands,
         });
         let message = LogRequest::Propose { shard, request }.encode();
-        let read = |answer: &[u8]| match LogAnswer::decode(answer) {
-            Ok(LogAnswer::Proposed { outcome }) => Ok(Ok(outcome)),
-            Ok(LogAnswer::Refused(refusal)) => Ok(Err(refusal)),
+        let read = |answer: &[u8]| match LogResponse::decode(answer) {
+            Ok(LogResponse::Proposed { outcome }) => Ok(Ok(outcome)),
+            Ok(LogResponse::Refused(refusal)) => Ok(Err(refusal)),
             Ok(_) => Err(String::from("the core answered something else")),
             Err(error) => Err(error.to_string()),
         };

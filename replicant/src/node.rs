@@ -10,24 +10,25 @@ use futures::{StreamExt, stream};
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
-use quorate_model::protocol::control::{ControlAnswer, ControlRequest, NodeReport};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_transport::{
-    CookieKey, Courier, Credentials, Environment, JoinToken, Service, Transport, TransportConfig,
+    CookieKey, Credentials, Environment, ForwardHandler, JoinToken, Service, Transport,
+    TransportConfig,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::belonging;
-use crate::entering::{self, EnterError};
-use crate::heed::Heed;
+use crate::entering::{self, JoinError};
+use crate::heed::ViewObserver;
 use crate::identity::ReplicantIdentity;
 use crate::inner::{Inner, locked};
 use crate::proposer::{Committed, ProposeError};
-use crate::standing::Standing;
-use crate::surroundings::{DiskError, Surroundings};
+use crate::standing::Readiness;
+use crate::surroundings::{DiskError, Platform};
 
 /// Who does not say within this how it is, says nothing.
 const REPORT: Duration = Duration::from_millis(700);
@@ -52,8 +53,8 @@ pub struct ReplicantSettings {
     pub transport: TransportConfig,
     pub environment: Environment,
     pub hash_seed: u64,
-    pub heed: Arc<dyn Heed>,
-    pub courier: Arc<dyn Courier>,
+    pub heed: Arc<dyn ViewObserver>,
+    pub courier: Arc<dyn ForwardHandler>,
     /// How many clients are connected to the node.
     pub clients: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
 }
@@ -96,7 +97,7 @@ impl Replicant {
     /// Returns at once; [`Replicant::watch_standing`] tells how it goes on.
     pub fn start(
         settings: ReplicantSettings,
-        surroundings: Arc<dyn Surroundings>,
+        surroundings: Arc<dyn Platform>,
     ) -> Result<Self, ReplicantError> {
         let identity = begin_life(&settings, &*surroundings)?;
         let can_enter = settings.token.is_some() || settings.cookie.is_some();
@@ -117,12 +118,12 @@ impl Replicant {
         self.inner.identity()
     }
 
-    pub fn watch_standing(&self) -> watch::Receiver<Standing> {
+    pub fn watch_standing(&self) -> watch::Receiver<Readiness> {
         self.inner.standing.subscribe()
     }
 
     /// Why no core has let this node in, if none has.
-    pub fn obstacle(&self) -> Option<EnterError> {
+    pub fn obstacle(&self) -> Option<JoinError> {
         locked(&self.inner.obstacle).clone()
     }
 
@@ -167,8 +168,8 @@ impl Replicant {
             let (_, transport) = self.followed()?;
             let request = ControlRequest::Report.encode().into();
             let answer = transport.call(node, Service::Control, request, REPORT);
-            match ControlAnswer::decode(&answer.await.ok()?) {
-                Ok(ControlAnswer::Report(report)) => Some((node, report)),
+            match ControlResponse::decode(&answer.await.ok()?) {
+                Ok(ControlResponse::Report(report)) => Some((node, report)),
                 _ => None,
             }
         });
@@ -183,7 +184,7 @@ impl Replicant {
         &self,
         node: NodeId,
         request: ControlRequest,
-    ) -> Result<ControlAnswer, String> {
+    ) -> Result<ControlResponse, String> {
         if node == self.inner.origin().node {
             return Ok(self.inner.answer(request).await);
         }
@@ -192,7 +193,7 @@ impl Replicant {
         let request = request.encode().into();
         let answer = transport.call(node, Service::Control, request, ASK).await;
         let answer = answer.map_err(|error| error.to_string())?;
-        ControlAnswer::decode(&answer).map_err(|error| error.to_string())
+        ControlResponse::decode(&answer).map_err(|error| error.to_string())
     }
 
     /// How many entries this node is behind the core that it follows.
@@ -258,7 +259,7 @@ impl Replicant {
 /// Reads the identity, or makes the first one, and counts this life.
 fn begin_life(
     settings: &ReplicantSettings,
-    surroundings: &dyn Surroundings,
+    surroundings: &dyn Platform,
 ) -> Result<ReplicantIdentity, ReplicantError> {
     let mut identity = match surroundings.load_identity()? {
         Some(stored) if stored.name != settings.name => {
@@ -290,7 +291,7 @@ fn begin_life(
 pub(crate) fn newborn(
     name: NodeName,
     incarnation: Incarnation,
-    surroundings: &dyn Surroundings,
+    surroundings: &dyn Platform,
 ) -> Result<ReplicantIdentity, ReplicantError> {
     let made = entering::new_key(surroundings.random());
     let (node, key) = made.map_err(|error| ReplicantError::Key(error.to_string()))?;

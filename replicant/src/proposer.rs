@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_model::ids::{Origin, Revision, Sequence};
-use quorate_model::protocol::feed::{FeedAnswer, FeedRefusal, FeedRequest};
+use quorate_model::protocol::feed::{FeedRefusal, FeedRequest, FeedResponse};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::{Command, Request};
 use quorate_model::state::reply::{Replies, Reply, RequestRejection};
@@ -70,9 +70,9 @@ impl Inner {
             commands,
         });
         let message = FeedRequest::Propose { request }.encode();
-        let read = |answer: &[u8]| match FeedAnswer::decode(answer) {
-            Ok(FeedAnswer::Proposed { outcome }) => Ok(Ok(outcome)),
-            Ok(FeedAnswer::Refused(refusal)) => Ok(Err(refusal)),
+        let read = |answer: &[u8]| match FeedResponse::decode(answer) {
+            Ok(FeedResponse::Proposed { outcome }) => Ok(Ok(outcome)),
+            Ok(FeedResponse::Refused(refusal)) => Ok(Err(refusal)),
             Ok(other) => Err(format!("{other:?} is no answer to a proposal")),
             Err(error) => Err(error.to_string()),
         };

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 const MOST_BEHIND: u64 = 1_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum Readiness {
     /// No core has let this node in yet, or the cluster has removed it.
     Outside,
     /// It has no view yet, or one that is far behind.
@@ -20,7 +20,7 @@ pub enum Standing {
 
 /// What it depends on.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Facts {
+pub(crate) struct ReadinessInputs {
     pub(crate) is_inside: bool,
     /// The cluster knows of this life, and of all that its clients want.
     pub(crate) is_settled: bool,
@@ -30,8 +30,8 @@ pub(crate) struct Facts {
     pub(crate) lag: u64,
 }
 
-impl Standing {
-    pub(crate) fn next(self, facts: &Facts, now: Instant) -> Self {
+impl Readiness {
+    pub(crate) fn next(self, facts: &ReadinessInputs, now: Instant) -> Self {
         let has_served = matches!(self, Self::Ready | Self::Fenced);
         let is_leased = facts.leased_until.is_some_and(|until| now < until);
         let bound = match self {
@@ -61,13 +61,13 @@ mod tests {
 
     #[test]
     fn steps() {
-        use Standing::{CatchingUp, Fenced, Outside, Ready};
+        use Readiness::{CatchingUp, Fenced, Outside, Ready};
         let now = Instant::now();
         let (later, before) = (
             Some(now + Duration::from_secs(1)),
             Some(now - Duration::from_millis(1)),
         );
-        let facts = |is_inside, is_settled, leased_until, lag| Facts {
+        let facts = |is_inside, is_settled, leased_until, lag| ReadinessInputs {
             is_inside,
             is_settled,
             leased_until,
@@ -90,7 +90,7 @@ mod tests {
         ] {
             assert_eq!(from.next(&facts, now), to, "{from:?} {facts:?}");
         }
-        let without_view = Facts {
+        let without_view = ReadinessInputs {
             has_view: false,
             ..facts(true, true, later, 0)
         };

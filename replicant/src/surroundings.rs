@@ -7,7 +7,7 @@ use quinn::AsyncUdpSocket;
 
 use crate::identity::ReplicantIdentity;
 
-pub trait Surroundings: Send + Sync + 'static {
+pub trait Platform: Send + Sync + 'static {
     /// None at the first start.
     fn load_identity(&self) -> Result<Option<ReplicantIdentity>, DiskError>;
 

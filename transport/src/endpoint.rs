@@ -21,22 +21,22 @@ use ring::hmac;
 use tokio::sync::watch;
 
 use crate::config::{DATAGRAM_BYTES, TransportConfig};
-use crate::connection::accept::Callers;
+use crate::connection::accept::PendingPeers;
 use crate::connection::directory::PeerDirectory;
-use crate::connection::handshake::{self, GreetingError};
+use crate::connection::handshake::{self, HandshakeError};
 use crate::connection::hello::{Hello, Refusal};
 use crate::connection::jitter::Jitter;
 use crate::connection::null_socket::release_port;
 use crate::connection::peer_link::{Failure, PeerLink};
-use crate::connection::refusal_log::Refusals;
-use crate::connection::{CloseCode, Connection, Line, close};
+use crate::connection::refusal_log::RefusalLog;
+use crate::connection::{CloseCode, Connection, ConnectionContext, close};
 use crate::connection::{accept, dial};
 use crate::environment::Environment;
 use crate::pki::credentials::{Credentials, CredentialsError};
 use crate::rpc::link::{Link, LinkError};
 use crate::rpc::server::Host;
 use crate::rpc::service::{Caller, KnownPeer, Serve, Service};
-use crate::stream::one_way::FlowSender;
+use crate::stream::one_way::OneWaySender;
 use crate::tasks::TaskGroup;
 
 /// Beyond so many, links to nodes that nobody knows any more are let go of.
@@ -61,8 +61,8 @@ pub(crate) struct Inner {
     /// hold this transport, and neither would ever end.
     serve: Mutex<Option<Arc<dyn Serve>>>,
     peers: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
-    pub(crate) callers: Callers,
-    pub(crate) refusals: Arc<Refusals>,
+    pub(crate) callers: PendingPeers,
+    pub(crate) refusals: Arc<RefusalLog>,
     /// What a core said of this node's own standing.
     verdict: watch::Sender<Option<Refusal>>,
     jitter: Mutex<Jitter>,
@@ -78,7 +78,7 @@ pub enum TransportError {
 }
 
 /// What a transport is made of.
-pub struct Parts {
+pub struct TransportParts {
     pub config: TransportConfig,
     pub environment: Environment,
     pub socket: Arc<dyn AsyncUdpSocket>,
@@ -87,13 +87,13 @@ pub struct Parts {
     pub directory: Arc<PeerDirectory>,
     pub serve: Arc<dyn Serve>,
     /// Where those of connections are counted.
-    pub refusals: Arc<Refusals>,
+    pub refusals: Arc<RefusalLog>,
 }
 
 impl Transport {
     /// Starts to accept connections.
-    pub fn start(parts: Parts) -> Result<Self, TransportError> {
-        let Parts {
+    pub fn start(parts: TransportParts) -> Result<Self, TransportError> {
+        let TransportParts {
             config,
             environment,
             socket,
@@ -122,7 +122,7 @@ impl Transport {
             peer_config: RwLock::new(peer_config),
             serve: Mutex::new(Some(serve)),
             peers: Mutex::default(),
-            callers: Callers::default(),
+            callers: PendingPeers::default(),
             refusals,
             verdict: watch::Sender::new(None),
         });
@@ -162,7 +162,7 @@ impl Transport {
         to: NodeId,
         service: Service,
         timeout: Duration,
-    ) -> Result<FlowSender, LinkError> {
+    ) -> Result<OneWaySender, LinkError> {
         let link = self.inner.peer(to);
         link.open_flow(&self.inner, service, timeout).await
     }
@@ -276,13 +276,13 @@ impl Inner {
         &self,
         config: quinn::ClientConfig,
         address: SocketAddr,
-    ) -> Result<quinn::Connecting, GreetingError> {
+    ) -> Result<quinn::Connecting, HandshakeError> {
         let endpoint = self.locked_endpoint();
         let endpoint = endpoint
             .as_ref()
-            .ok_or_else(|| GreetingError::Connection(String::from("the transport has stopped")))?;
+            .ok_or_else(|| HandshakeError::Connection(String::from("the transport has stopped")))?;
         let connecting = endpoint.connect_with(config, address, dial::SERVER_NAME);
-        connecting.map_err(|error| GreetingError::Connection(error.to_string()))
+        connecting.map_err(|error| HandshakeError::Connection(error.to_string()))
     }
 
     fn peer(&self, node: NodeId) -> Arc<PeerLink> {
@@ -327,10 +327,10 @@ impl Inner {
     }
 
     /// Whoever was greeted in the name of a life that has ended would go on believing in it.
-    pub(crate) fn check_life(&self, greeted: &Hello) -> Result<(), GreetingError> {
+    pub(crate) fn check_life(&self, greeted: &Hello) -> Result<(), HandshakeError> {
         match greeted.incarnation == self.hello().incarnation {
             true => Ok(()),
-            false => Err(GreetingError::Connection(String::from(
+            false => Err(HandshakeError::Connection(String::from(
                 "this node has begun another life meanwhile",
             ))),
         }
@@ -338,9 +338,9 @@ impl Inner {
 
     async fn greet(
         self: &Arc<Self>,
-        connecting: Result<quinn::Connecting, GreetingError>,
+        connecting: Result<quinn::Connecting, HandshakeError>,
         node: NodeId,
-    ) -> Result<Arc<Connection>, GreetingError> {
+    ) -> Result<Arc<Connection>, HandshakeError> {
         let quic = connecting?.await?;
         let hello = self.hello();
         let greeted = handshake::greet(&quic, &hello, &self.directory).await;
@@ -351,13 +351,13 @@ impl Inner {
             }
             let (expected, found) = (node, peer.node);
             let refusal = Refusal::OtherNode { expected, found };
-            Err(GreetingError::Refused(refusal))
+            Err(HandshakeError::Refused(refusal))
         });
         match checked {
             Ok(peer) => Ok(self.serve(peer, quic)),
             Err(error) => {
                 close(&quic, CloseCode::Refused, "refused");
-                if let GreetingError::RefusedByPeer(refusal) = &error
+                if let HandshakeError::RefusedByPeer(refusal) = &error
                     && self.is_verdict(refusal)
                     && handshake::is_core(&quic, node, &self.directory)
                 {
@@ -384,7 +384,7 @@ impl Inner {
     ) -> Arc<Connection> {
         let limits = &self.config.limits;
         let refusals = Arc::clone(&self.refusals);
-        let line = Line { quic, refusals };
+        let line = ConnectionContext { quic, refusals };
         if let Some(serve) = self.locked_serve().clone() {
             let host = Host {
                 line: line.clone(),
@@ -417,16 +417,16 @@ impl Inner {
     }
 }
 
-fn is_lasting(error: &GreetingError) -> bool {
+fn is_lasting(error: &HandshakeError) -> bool {
     match error {
-        GreetingError::Refused(refusal) | GreetingError::RefusedByPeer(refusal) => {
+        HandshakeError::Refused(refusal) | HandshakeError::RefusedByPeer(refusal) => {
             refusal.is_lasting()
         }
-        GreetingError::OtherAuthority
-        | GreetingError::NotTrusted
-        | GreetingError::Expired
-        | GreetingError::Identity(_) => true,
-        GreetingError::Connection(_) => false,
+        HandshakeError::OtherAuthority
+        | HandshakeError::NotTrusted
+        | HandshakeError::Expired
+        | HandshakeError::Identity(_) => true,
+        HandshakeError::Connection(_) => false,
     }
 }
 

@@ -18,7 +18,7 @@ mod rpc;
 mod stream;
 mod tasks;
 
-pub use admission::connection::{Visit, VisitError};
+pub use admission::connection::{JoinConnection, JoinConnectionError};
 pub use admission::cookie::{CookieKey, Prover};
 pub use admission::token::{JoinToken, SessionBinding, TokenError, is_proof_of};
 pub use config::{TransportConfig, TransportLimits, TransportTiming};
@@ -26,17 +26,17 @@ pub use connection::backoff::Backoff;
 pub use connection::directory::{Entry, PeerDirectory};
 pub use connection::hello::{Hello, NoCommonProtocol, PROTOCOLS, ProtocolRange, Refusal};
 pub use connection::rediscovery::find_members;
-pub use connection::refusal_log::Refusals;
-pub use endpoint::{Parts, Transport, TransportError};
+pub use connection::refusal_log::RefusalLog;
+pub use endpoint::{Transport, TransportError, TransportParts};
 pub use environment::{Environment, Resolve, SystemResolver};
 pub use pki::authority::{
-    Authority, AuthorityError, CLOCK_SKEW, NODE_LIFETIME, NodeKey, NodePublicKey,
+    CLOCK_SKEW, CaError, CertificateAuthority, NODE_LIFETIME, NodeKey, NodePublicKey,
 };
 pub use pki::credentials::{Credentials, CredentialsError};
 pub use pki::identity::{IdentityError, PeerIdentity, Subject};
-pub use pki::verifier::{AuthorityHash, Distrust, Trust};
+pub use pki::verifier::{CaFingerprint, Trust, UntrustedReason};
 pub use rpc::link::{Link, LinkError};
 pub use rpc::memory_link::{MemoryLink, MemoryNetwork};
 pub use rpc::service::{Caller, KnownPeer, Serve, Service};
-pub use stream::forward::{Courier, NoMessages, Way, hand_over};
-pub use stream::one_way::{FlowError, FlowReceiver, FlowSender};
+pub use stream::forward::{ForwardHandler, NoForwarding, StreamRoute, hand_over};
+pub use stream::one_way::{OneWayError, OneWayReceiver, OneWaySender};

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 
@@ -18,7 +18,7 @@ use super::scram::Scram;
 use super::users::Users;
 use crate::config::AuthenticationConfig;
 
-pub(crate) struct Doorkeeper {
+pub(crate) struct Authenticator {
     allow_anonymous: bool,
     users: Option<Arc<Users>>,
     methods: Methods,
@@ -27,7 +27,7 @@ pub(crate) struct Doorkeeper {
 
 /// How a client has to be judged.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Approach<'a> {
+pub(crate) enum AuthDecision<'a> {
     ComesIn,
     MayNot(ReasonCode),
     /// Both can be of a user.
@@ -41,7 +41,7 @@ pub(crate) enum Approach<'a> {
     },
 }
 
-impl Doorkeeper {
+impl Authenticator {
     pub(crate) fn new(config: &AuthenticationConfig) -> Result<Self, UserFileError> {
         let path = config.scram_users.clone();
         let users = path.map(Users::load).transpose()?.map(Arc::new);
@@ -59,25 +59,25 @@ impl Doorkeeper {
 
     /// A method comes before a password, which is then the method's to look at; those
     /// that there are do not. Who has shown a certificate has said who it is.
-    pub(crate) fn judge<'a>(&self, connect: &Connect<'a>, is_certified: bool) -> Approach<'a> {
+    pub(crate) fn judge<'a>(&self, connect: &Connect<'a>, is_certified: bool) -> AuthDecision<'a> {
         if let Some(name) = connect.auth_method {
             let first = connect.auth_data.unwrap_or_default();
-            return Approach::Method { name, first };
+            return AuthDecision::Method { name, first };
         }
         let is_silent = connect.user_name.is_none() && connect.password.is_none();
         // Without users nobody can be told from anybody else.
         let may_be_silent = self.allow_anonymous || is_certified;
         if may_be_silent && (is_silent || self.users.is_none()) {
-            return Approach::ComesIn;
+            return AuthDecision::ComesIn;
         }
         if is_silent {
-            return Approach::MayNot(ReasonCode::NotAuthorized);
+            return AuthDecision::MayNot(ReasonCode::NotAuthorized);
         }
         match (connect.user_name, connect.password) {
             (Some(name), Some(password)) if self.may_be_right(name, password) => {
-                Approach::Password { name, password }
+                AuthDecision::Password { name, password }
             }
-            _ => Approach::MayNot(ReasonCode::BadUserNameOrPassword),
+            _ => AuthDecision::MayNot(ReasonCode::BadUserNameOrPassword),
         }
     }
 
@@ -96,7 +96,7 @@ impl Doorkeeper {
     /// None if there are no passwords to be checked.
     pub(crate) fn spawn_helper(
         &self,
-        now: impl Fn() -> Moment + Send + 'static,
+        now: impl Fn() -> MonotonicTime + Send + 'static,
     ) -> io::Result<Option<JoinHandle<()>>> {
         let Some(users) = self.users.clone() else {
             return Ok(None);

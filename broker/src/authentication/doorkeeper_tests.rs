@@ -9,22 +9,22 @@ use super::super::user_file::UserFile;
 use super::super::user_line::user_line;
 use super::*;
 
-fn doorkeeper(has_users: bool, allow_anonymous: bool) -> Doorkeeper {
+fn doorkeeper(has_users: bool, allow_anonymous: bool) -> Authenticator {
     let config = AuthenticationConfig {
         allow_anonymous,
         scram_users: None,
     };
     let line = user_line("alice", "secret", 4096).unwrap();
     let file = UserFile::parse(Path::new("users"), &line).unwrap();
-    Doorkeeper {
+    Authenticator {
         users: has_users.then(|| Arc::new(Users::of(file))),
-        ..Doorkeeper::new(&config).unwrap()
+        ..Authenticator::new(&config).unwrap()
     }
 }
 
 #[test]
 fn who_comes_in_how() {
-    use Approach::{ComesIn, MayNot, Password};
+    use AuthDecision::{ComesIn, MayNot, Password};
     let (name, password) = ("alice", &b"secret"[..]);
     let long = [b'x'; 1025];
     let nothing = MayNot(ReasonCode::NotAuthorized);
@@ -90,7 +90,7 @@ fn a_method_comes_before_all_else() {
         let doorkeeper = doorkeeper(has_users, allow_anonymous);
         assert_eq!(
             doorkeeper.judge(&connect, true),
-            Approach::Method { name, first }
+            AuthDecision::Method { name, first }
         );
     }
     // Without users there is no method either.

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Methods are pure: bytes and letters that nobody can guess come in, steps go out. The
-//! [`Doorkeeper`] only says how a client has to be judged; reactors carry it out.
+//! [`Authenticator`] only says how a client has to be judged; reactors carry it out.
 
 mod bounded;
 mod credentials;
@@ -24,7 +24,7 @@ mod user_file;
 mod user_line;
 mod users;
 
-pub(crate) use doorkeeper::{Approach, Doorkeeper};
+pub(crate) use doorkeeper::{AuthDecision, Authenticator};
 pub use error::{LineFault, TextFault, UserFileError, UserLineError};
 pub(crate) use method::{Exchange, Step};
 pub(crate) use password::Password;

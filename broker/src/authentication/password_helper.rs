@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 
 use super::password_queue::PasswordQueue;
 use super::users::Users;
@@ -17,13 +17,13 @@ use super::users::Users;
 pub(super) fn spawn(
     queue: Arc<PasswordQueue>,
     users: Arc<Users>,
-    now: impl Fn() -> Moment + Send + 'static,
+    now: impl Fn() -> MonotonicTime + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     let thread = std::thread::Builder::new().name("passwords".to_owned());
     thread.spawn(move || run(&queue, &users, now))
 }
 
-fn run(queue: &PasswordQueue, users: &Users, now: impl Fn() -> Moment) {
+fn run(queue: &PasswordQueue, users: &Users, now: impl Fn() -> MonotonicTime) {
     while let Some(job) = queue.take() {
         if job.until <= now() {
             continue;

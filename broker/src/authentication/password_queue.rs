@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 
 use super::password::Password;
 
@@ -15,7 +15,7 @@ pub(crate) struct PasswordJob {
     pub(crate) name: Box<str>,
     pub(crate) password: Password,
     /// From then on nobody waits for the answer.
-    pub(crate) until: Moment,
+    pub(crate) until: MonotonicTime,
     pub(crate) answer: Answer,
 }
 
@@ -87,7 +87,7 @@ mod tests {
         PasswordJob {
             name: "user".into(),
             password: Password::new(b"secret"),
-            until: Moment::NEVER,
+            until: MonotonicTime::NEVER,
             answer: Box::new(|_| {}),
         }
     }

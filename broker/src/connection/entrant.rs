@@ -4,17 +4,17 @@ use std::fmt;
 use std::sync::Arc;
 
 use quorate_model::ids::Epoch;
-use quorate_mqtt::moment::Moment;
-use quorate_mqtt::session::Opening;
+use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::session::ConnectParams;
 
 use crate::authentication::Exchange;
 
-pub(crate) struct Entrant {
-    pub(crate) opening: Opening,
+pub(crate) struct PendingConnect {
+    pub(crate) opening: ConnectParams,
     /// Grows from one CONNECT to the next: who comes later takes over.
     pub(crate) number: u64,
     /// When it has to have shown who it is.
-    pub(crate) until: Moment,
+    pub(crate) until: MonotonicTime,
     /// None for a client that is nobody in particular.
     pub(crate) user: Option<Arc<str>>,
     /// The last words of its authentication, for the CONNACK.
@@ -32,7 +32,7 @@ pub(crate) struct Entrant {
 /// A client that has to show who it is.
 #[derive(Debug)]
 pub(crate) struct Authenticating {
-    pub(crate) entrant: Box<Entrant>,
+    pub(crate) entrant: Box<PendingConnect>,
     pub(crate) stage: Stage,
 }
 
@@ -44,8 +44,8 @@ pub(crate) enum Stage {
     Exchange(Box<dyn Exchange>),
 }
 
-impl Entrant {
-    pub(crate) const fn new(opening: Opening, number: u64, until: Moment) -> Self {
+impl PendingConnect {
+    pub(crate) const fn new(opening: ConnectParams, number: u64, until: MonotonicTime) -> Self {
         Self {
             opening,
             number,
@@ -67,7 +67,7 @@ impl Stage {
 }
 
 /// Without what the methods say.
-impl fmt::Debug for Entrant {
+impl fmt::Debug for PendingConnect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Entrant")
             .field("opening", &self.opening)

@@ -8,10 +8,10 @@ mod socket;
 
 use std::net::SocketAddr;
 
-pub(crate) use entrant::{Authenticating, Entrant, Stage};
-pub(crate) use layers::{Layers, LayersPlan, Pace};
+pub(crate) use entrant::{Authenticating, PendingConnect, Stage};
+pub(crate) use layers::{Layers, LayersPlan, RateLimiter};
 pub(crate) use output::{ConnectionOutbox, Output, OutputPool, Written};
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 pub(crate) use sequencer::{BacklogBudget, Barriers, Sequencer};
 pub(crate) use socket::{Next, Socket};
 
@@ -69,22 +69,22 @@ pub(crate) struct Connection {
 pub(crate) enum Phase {
     /// Its CONNECT has not come.
     Silent {
-        until: Moment,
+        until: MonotonicTime,
     },
     /// Its CONNECT has come, and belongs to another reactor.
     Departing {
-        until: Moment,
+        until: MonotonicTime,
     },
     /// It shows who it is.
     Authenticating(Box<Authenticating>),
     /// Its claim is on its way. Nothing is read until it is decided.
-    Claiming(Box<Entrant>),
+    Claiming(Box<PendingConnect>),
     Live(SessionKey),
     /// What is left is to send the last words.
     Leaving {
         /// They are sent, and nothing more comes.
         is_shut: bool,
-        until: Moment,
+        until: MonotonicTime,
     },
 }
 
@@ -121,7 +121,7 @@ impl Phase {
     /// While it is decided what comes next.
     pub(crate) const UNDECIDED: Self = Self::Leaving {
         is_shut: false,
-        until: Moment::NEVER,
+        until: MonotonicTime::NEVER,
     };
 
     /// Whether what the client sends has to wait: others decide about it.

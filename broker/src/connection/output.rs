@@ -8,7 +8,7 @@ use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
 use quorate_mqtt::codec::{PublishHead, encode_within};
-use quorate_mqtt::message::{Message, Passing};
+use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::packet::Packet;
 use quorate_mqtt::session::Outbox;
 use quorate_mqtt::version::Version;
@@ -53,7 +53,7 @@ impl Output {
         self.pending() == 0
     }
 
-    fn put_message(&mut self, head: &PublishHead<'_>, message: &Passing<'_>) {
+    fn put_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         head.write(&mut self.bytes);
         if message.payload.len() < LARGE_PAYLOAD_BYTES {
             self.bytes.extend_from_slice(message.payload);
@@ -230,7 +230,7 @@ impl Outbox for ConnectionOutbox<'_> {
         let _ = encode_within(version, packet, limit, bytes);
     }
 
-    fn send_message(&mut self, head: &PublishHead<'_>, message: &Passing<'_>) {
+    fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         self.output().put_message(head, message);
     }
 }

@@ -1,6 +1,6 @@
 use quorate_model::retained::QoS;
-use quorate_mqtt::message::Traits;
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::message::MessageMeta;
+use quorate_mqtt::moment::MonotonicTime;
 
 use super::*;
 
@@ -33,10 +33,10 @@ impl Write for Narrow {
 }
 
 fn put(output: &mut Output, payload: &[u8]) {
-    let traits = Traits {
+    let traits = MessageMeta {
         qos: QoS::AtMostOnce,
         retain: false,
-        expires: Moment::NEVER,
+        expires: MonotonicTime::NEVER,
         publisher: None,
     };
     let head = PublishHead {
@@ -52,7 +52,7 @@ fn put(output: &mut Output, payload: &[u8]) {
         properties: &[],
         payload_bytes: payload.len(),
     };
-    output.put_message(&head, &Passing::new(traits, "a", &[], payload));
+    output.put_message(&head, &MessageRef::new(traits, "a", &[], payload));
 }
 
 /// For a client that takes as much as comes, but never all.

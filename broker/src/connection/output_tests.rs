@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use quorate_model::retained::QoS;
-use quorate_mqtt::message::Traits;
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::message::MessageMeta;
+use quorate_mqtt::moment::MonotonicTime;
 
 use super::*;
 
@@ -37,13 +37,13 @@ impl Write for Socket {
 }
 
 fn put(output: &mut Output, expected: &mut Vec<u8>, payload: &[u8]) {
-    let traits = Traits {
+    let traits = MessageMeta {
         qos: QoS::AtMostOnce,
         retain: false,
-        expires: Moment::NEVER,
+        expires: MonotonicTime::NEVER,
         publisher: None,
     };
-    let message = Passing::new(traits, "topic", &[], payload);
+    let message = MessageRef::new(traits, "topic", &[], payload);
     let head = PublishHead {
         version: Version::V3_1_1,
         duplicate: false,
@@ -78,14 +78,14 @@ fn what_waits_is_counted_and_bounds_what_is_put_in() {
 
 #[test]
 fn a_large_payload_is_not_copied_for_each_receiver() {
-    let traits = Traits {
+    let traits = MessageMeta {
         qos: QoS::AtMostOnce,
         retain: false,
-        expires: Moment::NEVER,
+        expires: MonotonicTime::NEVER,
         publisher: None,
     };
     let payload = vec![1; LARGE_PAYLOAD_BYTES];
-    let message = Passing::new(traits, "t", &[], &payload);
+    let message = MessageRef::new(traits, "t", &[], &payload);
     let mut outputs = [Output::default(), Output::default()];
     for output in &mut outputs {
         let head = PublishHead {

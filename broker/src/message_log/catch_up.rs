@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::ids::{MessageNumber, Revision};
-use quorate_model::message_log::{LogRead, Portion};
+use quorate_model::ids::{Offset, Revision};
+use quorate_model::message_log::{LogRead, MessageBatch};
 use quorate_model::session::client_id::ClientId;
 
 /// A read admits no further session once its client IDs add up to this size.
@@ -18,10 +18,10 @@ const MAX_CLIENT_ID_BYTES: usize = 256 * 1024;
 
 /// A session's position in the shard.
 #[derive(Debug)]
-pub(crate) struct Cursor {
+pub(crate) struct CatchUpCursor {
     pub(crate) client: ClientId,
     /// The first message that the session has not seen.
-    pub(crate) offset: MessageNumber,
+    pub(crate) offset: Offset,
     /// The revision at which this node claimed the session. The core must have applied it.
     pub(crate) claimed_at: Revision,
 }
@@ -32,9 +32,9 @@ type EntryId = u64;
 /// The lagging sessions of one reactor in one shard: at most one entry per session key `K`.
 #[derive(Debug)]
 pub(crate) struct CatchUpQueue<K> {
-    entries: BTreeMap<EntryId, (K, Cursor)>,
+    entries: BTreeMap<EntryId, (K, CatchUpCursor)>,
     by_session: BTreeMap<K, EntryId>,
-    by_offset: BTreeSet<(MessageNumber, EntryId)>,
+    by_offset: BTreeSet<(Offset, EntryId)>,
     next_id: EntryId,
     /// The entries of the read in flight, in request order. Empty if there is none.
     in_flight: Vec<EntryId>,
@@ -54,7 +54,7 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
     }
 
     /// Queues a session, replacing its previous entry. The read in flight no longer applies to it.
-    pub(crate) fn push(&mut self, session: K, cursor: Cursor) {
+    pub(crate) fn push(&mut self, session: K, cursor: CatchUpCursor) {
         self.remove(session);
         let id = self.next_id;
         self.next_id += 1;
@@ -106,11 +106,11 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
 
     /// Completes the read in flight; `response` is `None` if it failed. Removes and returns the
     /// sessions that the response advances, with their offsets. The others keep their place.
-    pub(crate) fn finish_read(&mut self, response: Option<&Portion>) -> BTreeMap<K, MessageNumber> {
+    pub(crate) fn finish_read(&mut self, response: Option<&MessageBatch>) -> BTreeMap<K, Offset> {
         let mut advanced = BTreeMap::new();
         for (index, id) in (0..).zip(std::mem::take(&mut self.in_flight)) {
             if let Some(response) = response
-                && let Some(&(session, Cursor { offset, .. })) = self.entries.get(&id)
+                && let Some(&(session, CatchUpCursor { offset, .. })) = self.entries.get(&id)
                 && offset < response.next
                 && response.skipped.binary_search(&index).is_err()
             {
@@ -126,10 +126,10 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
 mod tests {
     use super::*;
 
-    fn cursor(offset: u64) -> Cursor {
-        Cursor {
+    fn cursor(offset: u64) -> CatchUpCursor {
+        CatchUpCursor {
             client: ClientId::new("client").unwrap(),
-            offset: MessageNumber::new(offset),
+            offset: Offset::new(offset),
             claimed_at: Revision::new(offset),
         }
     }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     fn finish(queue: &mut CatchUpQueue<usize>, next: u64, skipped: &[u32]) -> Vec<usize> {
-        let mut response = Portion::nothing(MessageNumber::new(next));
+        let mut response = MessageBatch::nothing(Offset::new(next));
         response.skipped = skipped.to_vec();
         queue.finish_read(Some(&response)).into_keys().collect()
     }
@@ -196,7 +196,7 @@ mod tests {
             let client = ClientId::new("x".repeat(60_000)).unwrap();
             queue.push(
                 session,
-                Cursor {
+                CatchUpCursor {
                     client,
                     ..cursor(0)
                 },

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::ids::MessageNumber;
+use quorate_model::ids::Offset;
 
 use crate::kept_session::Reading;
 use crate::session_table::SessionKey;
@@ -19,7 +19,7 @@ struct Echo {
     /// All messages of a publisher go to one shard.
     shard: u8,
     /// An offset after the echo. `None` until the publish has been acknowledged.
-    end: Option<MessageNumber>,
+    end: Option<Offset>,
 }
 
 impl Echoes {
@@ -50,8 +50,8 @@ impl Echoes {
         &mut self,
         session: SessionKey,
         cursors: &[Reading],
-        tail: &[MessageNumber],
-        appended: impl FnOnce(usize) -> MessageNumber,
+        tail: &[Offset],
+        appended: impl FnOnce(usize) -> Offset,
     ) {
         let Some(echo) = self.0.get_mut(&session) else {
             return;

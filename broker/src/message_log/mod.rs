@@ -10,14 +10,14 @@ mod writer;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-pub(crate) use catch_up::{CatchUpQueue, Cursor};
+pub(crate) use catch_up::{CatchUpCursor, CatchUpQueue};
 pub(crate) use echoes::Echoes;
-pub(crate) use pull::{Members, Pull};
-use quorate_model::ids::MessageNumber;
-pub(crate) use quorate_model::message_log::Content;
+pub(crate) use pull::{GroupConsumer, MemberStatus};
+use quorate_model::ids::Offset;
 use quorate_model::message_log::LogLayout;
-use quorate_model::session::Position;
-pub(crate) use tail::{Answered, Question, Round, Tail};
+pub(crate) use quorate_model::message_log::Record;
+use quorate_model::session::Cursor;
+pub(crate) use tail::{FetchOutcome, FetchRequest, Tail, TailBatch};
 pub(crate) use writer::{LogWaiter, LogWaiters, LogWriter};
 
 use crate::control_plane::ControlPlane;
@@ -38,8 +38,8 @@ pub(crate) struct LogShard {
 
 impl LogShard {
     /// The offset after the last message that this node has appended.
-    pub(crate) fn appended(&self) -> MessageNumber {
-        MessageNumber::new(self.appended.load(Ordering::Acquire))
+    pub(crate) fn appended(&self) -> Offset {
+        Offset::new(self.appended.load(Ordering::Acquire))
     }
 }
 
@@ -72,11 +72,11 @@ impl MessageLog {
     }
 
     /// Where a new session begins. None while that is not known.
-    pub(crate) fn ends(&self) -> Option<Vec<Position>> {
+    pub(crate) fn ends(&self) -> Option<Vec<Cursor>> {
         let shards = (0..).zip(self.shards());
         let ends = shards.map(|(shard, it)| {
             let next = it.tail.end()?;
-            Some(Position {
+            Some(Cursor {
                 shard,
                 next,
                 sent: next,

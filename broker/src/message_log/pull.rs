@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_model::ids::{MessageNumber, Revision};
-use quorate_model::message_log::{Dealt, GroupWish};
+use quorate_model::ids::{Offset, Revision};
+use quorate_model::message_log::{Assignment, GroupFetch};
 use quorate_model::routing::affinity::Affinity;
 use quorate_model::topic::filter::TopicFilter;
-use quorate_mqtt::session::{Ledger, Loan};
+use quorate_mqtt::session::{AckLedger, DeliveryLease};
 
 /// How many a node has at a time.
 const MOST_HELD: usize = 1_024;
@@ -28,7 +28,7 @@ const TOO_MANY: usize = 250_000;
 
 /// How the members are that a group has here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Members {
+pub(crate) enum MemberStatus {
     Away,
     /// Messages wait for all of them.
     Busy,
@@ -37,24 +37,24 @@ pub(crate) enum Members {
 }
 
 #[derive(Debug)]
-pub(crate) struct Pull {
+pub(crate) struct GroupConsumer {
     /// Who has answered last; 0 for nobody.
     dealer: u64,
     is_asked: bool,
-    held: BTreeSet<MessageNumber>,
+    held: BTreeSet<Offset>,
     /// Those of which the cluster may not know that they are done.
-    done: BTreeSet<MessageNumber>,
+    done: BTreeSet<Offset>,
     /// Of them, those that the dealer was not told of.
-    untold: Vec<MessageNumber>,
+    untold: Vec<Offset>,
     has_returned: bool,
     /// When so many are done, those that were not half-way are given to others.
     recalls_at: usize,
     /// How many members here may have at a time, as far as they let go of none.
     window: usize,
-    ledger: Arc<Ledger>,
+    ledger: Arc<AckLedger>,
 }
 
-impl Default for Pull {
+impl Default for GroupConsumer {
     fn default() -> Self {
         Self {
             dealer: 0,
@@ -70,7 +70,7 @@ impl Default for Pull {
     }
 }
 
-impl Pull {
+impl GroupConsumer {
     /// Notes what members have settled and returned. Says whether something was returned: nobody
     /// here may have room for it.
     pub(crate) fn sweep(&mut self) -> bool {
@@ -111,21 +111,21 @@ impl Pull {
         shard: u8,
         group: &TopicFilter,
         known: Revision,
-        members: Members,
+        members: MemberStatus,
         affinity: Option<Affinity>,
-    ) -> Option<GroupWish> {
+    ) -> Option<GroupFetch> {
         let room = self.window.saturating_sub(self.held.len());
         let room = match members {
-            Members::Away => 0,
+            MemberStatus::Away => 0,
             // What was returned is for other nodes first.
-            Members::Busy if self.has_returned && self.window < MOST_HELD => 0,
+            MemberStatus::Busy if self.has_returned && self.window < MOST_HELD => 0,
             // Another member may take something, though one keeps all that there is room for.
-            Members::Busy if self.held.len() < MOST_HELD => room.max(1),
-            Members::Busy => 0,
-            Members::Free if self.held.len() < MOST_OF_ALL => {
+            MemberStatus::Busy if self.held.len() < MOST_HELD => room.max(1),
+            MemberStatus::Busy => 0,
+            MemberStatus::Free if self.held.len() < MOST_OF_ALL => {
                 room.max(FEW).max(self.held.len() / 8)
             }
-            Members::Free => 0,
+            MemberStatus::Free => 0,
         };
         let has_news = !self.untold.is_empty() || self.has_returned;
         if self.is_asked || room == 0 && !has_news {
@@ -133,7 +133,7 @@ impl Pull {
         }
         self.is_asked = true;
         self.has_returned = false;
-        Some(GroupWish {
+        Some(GroupFetch {
             shard,
             group: group.clone(),
             known,
@@ -141,13 +141,13 @@ impl Pull {
             done: std::mem::take(&mut self.untold),
             held: self.held.iter().copied().collect(),
             room: room as u32,
-            affinity: affinity.filter(|_| members != Members::Away),
+            affinity: affinity.filter(|_| members != MemberStatus::Away),
             number: 0,
         })
     }
 
     /// None stands for no answer.
-    pub(crate) fn on_answer(&mut self, dealt: Option<&Dealt>) {
+    pub(crate) fn on_answer(&mut self, dealt: Option<&Assignment>) {
         self.is_asked = false;
         let Some(dealt) = dealt else {
             // Nobody knows what has arrived.
@@ -174,7 +174,7 @@ impl Pull {
     }
 
     /// None for one that is here, or was.
-    pub(crate) fn lend(&mut self, number: MessageNumber, is_again: bool) -> Option<Arc<Loan>> {
+    pub(crate) fn lend(&mut self, number: Offset, is_again: bool) -> Option<Arc<DeliveryLease>> {
         if self.done.contains(&number) {
             self.untold.push(number);
             return None;
@@ -197,39 +197,42 @@ impl Pull {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::message_log::Portion;
+    use quorate_model::message_log::MessageBatch;
 
     use super::*;
 
-    fn number(number: u64) -> MessageNumber {
-        MessageNumber::new(number)
+    fn number(number: u64) -> Offset {
+        Offset::new(number)
     }
 
-    fn ask(pull: &mut Pull, members: Members) -> Option<(u64, Vec<u64>, Vec<u64>, u32)> {
+    fn ask(
+        pull: &mut GroupConsumer,
+        members: MemberStatus,
+    ) -> Option<(u64, Vec<u64>, Vec<u64>, u32)> {
         let group = TopicFilter::new("$share/g/t").unwrap();
         let wish = pull.wish(0, &group, Revision::default(), members, None)?;
-        let numbers = |all: Vec<MessageNumber>| all.into_iter().map(MessageNumber::get).collect();
+        let numbers = |all: Vec<Offset>| all.into_iter().map(Offset::get).collect();
         let (done, held) = (numbers(wish.done), numbers(wish.held));
         Some((wish.dealer, done, held, wish.room))
     }
 
-    fn answer(pull: &mut Pull, dealer: u64, noted: u64) {
-        pull.on_answer(Some(&Dealt {
+    fn answer(pull: &mut GroupConsumer, dealer: u64, noted: u64) {
+        pull.on_answer(Some(&Assignment {
             dealer,
             noted: number(noted),
             is_again: false,
-            portion: Portion::nothing(number(noted)),
+            portion: MessageBatch::nothing(number(noted)),
         }));
     }
 
     #[test]
     fn the_dealer_learns_what_became_of_each_message() {
-        let mut pull = Pull::default();
+        let mut pull = GroupConsumer::default();
         assert_eq!(
-            ask(&mut pull, Members::Busy),
+            ask(&mut pull, MemberStatus::Busy),
             Some((0, vec![], vec![], 1_024))
         );
-        assert_eq!(ask(&mut pull, Members::Busy), None);
+        assert_eq!(ask(&mut pull, MemberStatus::Busy), None);
         answer(&mut pull, 1, 0);
         let loans: Vec<_> = (0..3).map(|it| pull.lend(number(it), false)).collect();
         assert!(pull.lend(number(1), false).is_none());
@@ -238,40 +241,46 @@ mod tests {
         drop(second);
         assert!(pull.sweep());
         assert_eq!(
-            ask(&mut pull, Members::Busy),
+            ask(&mut pull, MemberStatus::Busy),
             Some((1, vec![0], vec![2], 0))
         );
         answer(&mut pull, 1, 0);
         assert_eq!(
-            ask(&mut pull, Members::Busy),
+            ask(&mut pull, MemberStatus::Busy),
             Some((1, vec![], vec![2], 511))
         );
         third.unwrap().settle();
         assert!(!pull.sweep());
         answer(&mut pull, 1, 0);
         // Another one is told of all that the cluster may not know.
-        assert_eq!(ask(&mut pull, Members::Away), Some((1, vec![2], vec![], 0)));
+        assert_eq!(
+            ask(&mut pull, MemberStatus::Away),
+            Some((1, vec![2], vec![], 0))
+        );
         answer(&mut pull, 2, 1);
-        assert_eq!(ask(&mut pull, Members::Away), Some((2, vec![2], vec![], 0)));
+        assert_eq!(
+            ask(&mut pull, MemberStatus::Away),
+            Some((2, vec![2], vec![], 0))
+        );
         answer(&mut pull, 2, 3);
-        assert_eq!(ask(&mut pull, Members::Away), None);
+        assert_eq!(ask(&mut pull, MemberStatus::Away), None);
         assert!(pull.is_idle());
     }
 
     /// One that keeps what it has must not starve the others.
     #[test]
     fn who_has_nothing_to_do_is_asked_for_whatever_others_have() {
-        let mut pull = Pull::default();
+        let mut pull = GroupConsumer::default();
         let loans: Vec<_> = (0..1_024).map(|it| pull.lend(number(it), false)).collect();
-        assert_eq!(ask(&mut pull, Members::Busy), None);
-        let (_, _, held, room) = ask(&mut pull, Members::Free).unwrap();
+        assert_eq!(ask(&mut pull, MemberStatus::Busy), None);
+        let (_, _, held, room) = ask(&mut pull, MemberStatus::Free).unwrap();
         assert_eq!((held.len(), room), (loans.len(), 128));
     }
 
     /// Where the strategy says who gets a message, others may have room for theirs.
     #[test]
     fn who_keeps_a_message_does_not_stop_a_group_that_has_returned_some() {
-        let mut pull = Pull::default();
+        let mut pull = GroupConsumer::default();
         let _kept = pull.lend(number(0), false);
         for it in 1..=20 {
             drop(pull.lend(number(it), false));
@@ -279,7 +288,7 @@ mod tests {
         }
         // Other nodes may have them first.
         for room in [0, 1] {
-            let asked = ask(&mut pull, Members::Busy);
+            let asked = ask(&mut pull, MemberStatus::Busy);
             assert_eq!(asked, Some((0, vec![], vec![0], room)));
             answer(&mut pull, 0, 0);
         }
@@ -287,7 +296,7 @@ mod tests {
 
     #[test]
     fn what_is_kept_for_too_long_may_go_to_another_member() {
-        let mut pull = Pull::default();
+        let mut pull = GroupConsumer::default();
         answer(&mut pull, 1, 0);
         let kept = pull.lend(number(0), false).unwrap();
         let many = TOO_MANY as u64;
@@ -296,7 +305,7 @@ mod tests {
         }
         let last = pull.lend(number(many + 1), false);
         assert!(!pull.sweep());
-        assert_eq!(ask(&mut pull, Members::Busy).unwrap().2, [many + 1]);
+        assert_eq!(ask(&mut pull, MemberStatus::Busy).unwrap().2, [many + 1]);
         answer(&mut pull, 1, 0);
         let again = pull.lend(number(0), true);
         assert!(again.is_some() && !pull.sweep());
@@ -304,21 +313,24 @@ mod tests {
         kept.settle();
         drop((kept, last));
         pull.sweep();
-        assert_eq!(ask(&mut pull, Members::Busy).unwrap().1, [0]);
+        assert_eq!(ask(&mut pull, MemberStatus::Busy).unwrap().1, [0]);
     }
 
     #[test]
     fn what_was_said_in_vain_is_said_again() {
-        let mut pull = Pull::default();
+        let mut pull = GroupConsumer::default();
         answer(&mut pull, 1, 0);
         pull.lend(number(4), false).unwrap().settle();
         pull.sweep();
-        assert_eq!(ask(&mut pull, Members::Busy).unwrap().1, [4]);
+        assert_eq!(ask(&mut pull, MemberStatus::Busy).unwrap().1, [4]);
         pull.on_answer(None);
-        assert_eq!(ask(&mut pull, Members::Away), Some((0, vec![4], vec![], 0)));
+        assert_eq!(
+            ask(&mut pull, MemberStatus::Away),
+            Some((0, vec![4], vec![], 0))
+        );
         answer(&mut pull, 1, 0);
         assert_eq!(
-            ask(&mut pull, Members::Busy),
+            ask(&mut pull, MemberStatus::Busy),
             Some((1, vec![4], vec![], 1_024))
         );
     }

@@ -11,8 +11,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quorate_model::ids::{MessageNumber, Revision};
-use quorate_model::message_log::{LogRead, Portion};
+use quorate_model::ids::{Offset, Revision};
+use quorate_model::message_log::{LogRead, MessageBatch};
 
 /// Who is no further behind may read along.
 const NEAR: u64 = 1_024;
@@ -26,11 +26,11 @@ pub(crate) struct Tail(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     /// All reactors have handed out what comes before it. None while nobody knows the end.
-    next: Option<MessageNumber>,
+    next: Option<Offset>,
     /// What has to be known of this node's clients.
     known: Revision,
     /// The first message that those want who are to read along from now on.
-    wish: Option<MessageNumber>,
+    wish: Option<Offset>,
     /// Of the last question.
     round: u64,
     /// Whether the last question waits for an answer that nobody holds back.
@@ -43,9 +43,9 @@ struct State {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Question {
+pub(crate) struct FetchRequest {
     round: u64,
-    pub(crate) from: MessageNumber,
+    pub(crate) from: Offset,
     pub(crate) known: Revision,
     /// A session waits for it, also if there is nothing.
     pub(crate) is_urgent: bool,
@@ -53,30 +53,30 @@ pub(crate) struct Question {
 
 /// What has come to the shard, for all reactors.
 #[derive(Debug)]
-pub(crate) struct Round {
+pub(crate) struct TailBatch {
     pub(crate) shard: u8,
-    question: Question,
-    pub(crate) portion: Portion,
+    question: FetchRequest,
+    pub(crate) portion: MessageBatch,
     /// With it, whoever reads along has all before that message.
-    pub(crate) reach: MessageNumber,
+    pub(crate) reach: Offset,
 }
 
 /// What follows from an answer.
 #[derive(Debug)]
-pub(crate) enum Answered {
+pub(crate) enum FetchOutcome {
     /// Another question was asked meanwhile.
     Nothing,
     /// Another question was asked meanwhile, and there is room for one more that somebody waits for.
-    Ask(Question),
+    Ask(FetchRequest),
     /// It is known where the shard ends, and what is to be asked next.
-    End(Question),
-    Round(Round),
+    End(FetchRequest),
+    Round(TailBatch),
 }
 
-impl Round {
+impl TailBatch {
     /// Whether it has all that a session wants which has all before that message, and is served
     /// here since that entry.
-    pub(crate) fn covers(&self, next: MessageNumber, since: Revision) -> bool {
+    pub(crate) fn covers(&self, next: Offset, since: Revision) -> bool {
         self.question.from <= next && self.question.known >= since
     }
 
@@ -94,25 +94,25 @@ impl Round {
 
 impl Tail {
     /// Where the shard ends, or ended a moment ago.
-    pub(crate) fn end(&self) -> Option<MessageNumber> {
+    pub(crate) fn end(&self) -> Option<Offset> {
         self.lock().next
     }
 
     /// The first question, if it has not been asked.
-    pub(crate) fn begin(&self) -> Option<Question> {
+    pub(crate) fn begin(&self) -> Option<FetchRequest> {
         let mut state = self.lock();
         (state.round == 0).then(|| state.ask(LogRead::END, false))
     }
 
     /// Whether a session that has all before that message should read along.
-    pub(crate) fn is_near(&self, next: MessageNumber) -> bool {
+    pub(crate) fn is_near(&self, next: Offset) -> bool {
         let end = self.lock().next.unwrap_or_default();
         end.get().saturating_sub(next.get()) <= NEAR
     }
 
     /// A session is to read along. Returns what has to be asked for it at once: nothing while others
     /// are about to get an answer.
-    pub(crate) fn join(&self, next: MessageNumber, since: Revision) -> Option<Question> {
+    pub(crate) fn join(&self, next: Offset, since: Revision) -> Option<FetchRequest> {
         let mut state = self.lock();
         state.wish(next);
         state.known = state.known.max(since);
@@ -124,30 +124,30 @@ impl Tail {
     pub(crate) fn on_answer(
         &self,
         shard: u8,
-        question: Question,
-        portion: Option<Portion>,
+        question: FetchRequest,
+        portion: Option<MessageBatch>,
         reactors: usize,
-    ) -> Answered {
+    ) -> FetchOutcome {
         let mut state = self.lock();
         state.unanswered -= 1;
         if question.round != state.round {
             return match state.is_held_back() && state.wish.is_some() {
-                true => Answered::Ask(state.ask_next()),
-                false => Answered::Nothing,
+                true => FetchOutcome::Ask(state.ask_next()),
+                false => FetchOutcome::Nothing,
             };
         }
         state.is_urgent = false;
-        let portion = portion.unwrap_or_else(|| Portion::nothing(question.from));
+        let portion = portion.unwrap_or_else(|| MessageBatch::nothing(question.from));
         if question.from == LogRead::END {
             if portion.next != LogRead::END {
                 state.advance(portion.next);
             }
-            return Answered::End(state.ask_next());
+            return FetchOutcome::End(state.ask_next());
         }
         state.has_helped = state.next > Some(portion.next);
         let reach = state.advance(portion.next);
         state.busy = reactors;
-        Answered::Round(Round {
+        FetchOutcome::Round(TailBatch {
             shard,
             question,
             portion,
@@ -156,7 +156,7 @@ impl Tail {
     }
 
     /// A reactor has handed out the last answer. The last one gets the next question.
-    pub(crate) fn finish(&self) -> Option<Question> {
+    pub(crate) fn finish(&self) -> Option<FetchRequest> {
         let mut state = self.lock();
         state.busy -= 1;
         (state.busy == 0).then(|| state.ask_next())
@@ -170,7 +170,7 @@ impl Tail {
 
 impl State {
     /// Whoever is behind does not have the others wait.
-    fn advance(&mut self, next: MessageNumber) -> MessageNumber {
+    fn advance(&mut self, next: Offset) -> Offset {
         let next = self.next.map_or(next, |before| before.max(next));
         self.next = Some(next);
         next
@@ -181,11 +181,11 @@ impl State {
         self.busy == 0 && !self.is_urgent
     }
 
-    fn wish(&mut self, from: MessageNumber) {
+    fn wish(&mut self, from: Offset) {
         self.wish = Some(self.wish.map_or(from, |wish| wish.min(from)));
     }
 
-    fn ask_next(&mut self) -> Question {
+    fn ask_next(&mut self) -> FetchRequest {
         let next = self.next.unwrap_or(LogRead::END);
         if std::mem::take(&mut self.has_helped) {
             // In a storm, somebody is behind all the time.
@@ -196,11 +196,11 @@ impl State {
         self.ask(from, wish.is_some())
     }
 
-    fn ask(&mut self, from: MessageNumber, is_urgent: bool) -> Question {
+    fn ask(&mut self, from: Offset, is_urgent: bool) -> FetchRequest {
         self.round += 1;
         self.unanswered += 1;
         self.is_urgent = is_urgent;
-        Question {
+        FetchRequest {
             round: self.round,
             from,
             known: self.known,
@@ -213,20 +213,20 @@ impl State {
 mod tests {
     use super::*;
 
-    fn at(number: u64) -> MessageNumber {
-        MessageNumber::new(number)
+    fn at(number: u64) -> Offset {
+        Offset::new(number)
     }
 
-    fn portion(next: u64) -> Option<Portion> {
-        Some(Portion::nothing(at(next)))
+    fn portion(next: u64) -> Option<MessageBatch> {
+        Some(MessageBatch::nothing(at(next)))
     }
 
-    fn begun(end: u64) -> (Tail, Question) {
+    fn begun(end: u64) -> (Tail, FetchRequest) {
         let tail = Tail::default();
         let first = tail.begin().unwrap();
         assert!(tail.begin().is_none());
         assert_eq!((first.from, tail.end()), (LogRead::END, None));
-        let Answered::End(next) = tail.on_answer(0, first, portion(end), 2) else {
+        let FetchOutcome::End(next) = tail.on_answer(0, first, portion(end), 2) else {
             panic!("the end was asked for");
         };
         assert_eq!((next.from, tail.end()), (at(end), Some(at(end))));
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn the_next_is_asked_when_all_have_handed_out_the_last() {
         let (tail, question) = begun(7);
-        let Answered::Round(round) = tail.on_answer(0, question, portion(9), 2) else {
+        let FetchOutcome::Round(round) = tail.on_answer(0, question, portion(9), 2) else {
             panic!("the last question was answered");
         };
         assert!(round.covers(at(7), Revision::default()));
@@ -252,9 +252,9 @@ mod tests {
         assert_eq!((question.from, question.known), (at(90), Revision::new(5)));
         assert!(matches!(
             tail.on_answer(0, held_back, portion(101), 1),
-            Answered::Nothing
+            FetchOutcome::Nothing
         ));
-        let Answered::Round(round) = tail.on_answer(0, question, portion(101), 1) else {
+        let FetchOutcome::Round(round) = tail.on_answer(0, question, portion(101), 1) else {
             panic!("the last question was answered");
         };
         assert!(round.covers(at(90), Revision::new(5)));
@@ -270,7 +270,7 @@ mod tests {
         let (tail, held_back) = begun(100);
         let first = tail.join(at(90), Revision::default()).unwrap();
         assert_eq!(tail.join(at(80), Revision::default()), None);
-        let Answered::Round(round) = tail.on_answer(0, first, portion(95), 1) else {
+        let FetchOutcome::Round(round) = tail.on_answer(0, first, portion(95), 1) else {
             panic!("the last question was answered");
         };
         // Nobody who has no more than that reads along.
@@ -281,13 +281,13 @@ mod tests {
         assert_eq!(tail.join(at(99), Revision::default()), None);
         assert!(matches!(
             tail.on_answer(0, next, portion(100), 1),
-            Answered::Round(_)
+            FetchOutcome::Round(_)
         ));
         let next = tail.finish().unwrap();
         assert_eq!((next.from, next.is_urgent), (at(80), true));
         assert!(matches!(
             tail.on_answer(0, held_back, portion(100), 1),
-            Answered::Nothing
+            FetchOutcome::Nothing
         ));
     }
 
@@ -298,26 +298,26 @@ mod tests {
         while let Some(question) = join() {
             assert!(matches!(
                 tail.on_answer(0, question, portion(100), 1),
-                Answered::Round(_)
+                FetchOutcome::Round(_)
             ));
             tail.finish().unwrap();
         }
         assert_eq!(tail.lock().unanswered, MOST_UNANSWERED);
         // Whoever has found no room gets the next.
         let answered = tail.on_answer(0, first, portion(100), 1);
-        assert!(matches!(answered, Answered::Ask(next) if next.from == at(99)));
+        assert!(matches!(answered, FetchOutcome::Ask(next) if next.from == at(99)));
     }
 
     #[test]
     fn what_is_not_answered_is_asked_again() {
         let tail = Tail::default();
         let first = tail.begin().unwrap();
-        let Answered::End(again) = tail.on_answer(0, first, None, 2) else {
+        let FetchOutcome::End(again) = tail.on_answer(0, first, None, 2) else {
             panic!("the end was asked for");
         };
         assert_eq!((again.from, tail.end()), (LogRead::END, None));
         let (tail, question) = begun(7);
-        let Answered::Round(round) = tail.on_answer(0, question, None, 1) else {
+        let FetchOutcome::Round(round) = tail.on_answer(0, question, None, 1) else {
             panic!("the last question was answered");
         };
         assert!(round.portion.is_empty());

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_model::message_log::{Dealt, GroupWish, LogRead, Portion};
+use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
 use quorate_model::state::reply::Reply;
 
-use super::{Answered, LogWaiter, LogWaiters, Question};
-use crate::control_plane::{Decided, Unavailable};
-use crate::mailbox::Mail;
+use super::{FetchOutcome, FetchRequest, LogWaiter, LogWaiters};
+use crate::control_plane::{Committed, Unavailable};
+use crate::mailbox::ReactorEvent;
 use crate::seat::ReactorNumber;
 use crate::shared::Shared;
 
@@ -31,7 +31,7 @@ impl Shared {
         shard: u8,
         bytes: usize,
         waiters: LogWaiters,
-        decision: Result<Decided, Unavailable>,
+        decision: Result<Committed, Unavailable>,
     ) {
         let is_refused = |reply: &Reply| matches!(reply, Reply::Rejected(_));
         let is_written = match &decision {
@@ -51,7 +51,7 @@ impl Shared {
             let here = waiters.iter().filter(|(of, _)| of.index() == reactor);
             let waiters: Vec<LogWaiter> = here.map(|(_, waiter)| *waiter).collect();
             if !waiters.is_empty() {
-                mailbox.put(Mail::Logged {
+                mailbox.put(ReactorEvent::Logged {
                     waiters,
                     is_written,
                 });
@@ -59,7 +59,7 @@ impl Shared {
         }
         if self.log.shards()[usize::from(shard)].writer.end(bytes) {
             for mailbox in &self.mailboxes {
-                mailbox.put(Mail::LineLoad);
+                mailbox.put(ReactorEvent::LineLoad);
             }
         }
         self.write_log();
@@ -75,7 +75,7 @@ impl Shared {
     }
 
     /// For all sessions that read along.
-    pub(crate) fn ask_log(self: &Arc<Self>, shard: u8, question: Question) {
+    pub(crate) fn ask_log(self: &Arc<Self>, shard: u8, question: FetchRequest) {
         let read = LogRead {
             shard,
             from: question.from,
@@ -84,7 +84,7 @@ impl Shared {
             is_urgent: question.is_urgent,
         };
         let shared = Arc::clone(self);
-        let done = move |portion: Result<Portion, Unavailable>| {
+        let done = move |portion: Result<MessageBatch, Unavailable>| {
             shared.on_tail_answer(shard, question, portion);
         };
         self.control.read_log(read, Box::new(done));
@@ -93,35 +93,35 @@ impl Shared {
     fn on_tail_answer(
         self: &Arc<Self>,
         shard: u8,
-        question: Question,
-        portion: Result<Portion, Unavailable>,
+        question: FetchRequest,
+        portion: Result<MessageBatch, Unavailable>,
     ) {
         let tail = &self.log.shards()[usize::from(shard)].tail;
         match tail.on_answer(shard, question, portion.ok(), self.mailboxes.len()) {
-            Answered::Nothing => {}
-            Answered::Ask(next) => self.ask_log(shard, next),
-            Answered::End(next) => {
+            FetchOutcome::Nothing => {}
+            FetchOutcome::Ask(next) => self.ask_log(shard, next),
+            FetchOutcome::End(next) => {
                 for mailbox in &self.mailboxes {
-                    mailbox.put(Mail::LogEnds);
+                    mailbox.put(ReactorEvent::LogEnds);
                 }
                 self.ask_log(shard, next);
             }
-            Answered::Round(round) => {
+            FetchOutcome::Round(round) => {
                 let round = Arc::new(round);
                 for mailbox in &self.mailboxes {
-                    mailbox.put(Mail::Found(Arc::clone(&round)));
+                    mailbox.put(ReactorEvent::Found(Arc::clone(&round)));
                 }
             }
         }
     }
 
     /// For the members of a group.
-    pub(crate) fn ask_for_group(self: &Arc<Self>, reactor: ReactorNumber, mut wish: GroupWish) {
+    pub(crate) fn ask_for_group(self: &Arc<Self>, reactor: ReactorNumber, mut wish: GroupFetch) {
         wish.number = self.group_wishes.fetch_add(1, Ordering::Relaxed);
         let shared = Arc::clone(self);
         let (group, shard) = (wish.group.clone(), wish.shard);
-        let done = move |dealt: Result<Option<Dealt>, Unavailable>| {
-            shared.mailboxes[reactor.index()].put(Mail::Dealt {
+        let done = move |dealt: Result<Option<Assignment>, Unavailable>| {
+            shared.mailboxes[reactor.index()].put(ReactorEvent::Dealt {
                 group,
                 shard,
                 dealt: dealt.ok(),
@@ -133,9 +133,9 @@ impl Shared {
     /// Sends a catch-up read. The response arrives in the reactor's mailbox.
     pub(crate) fn send_catch_up_read(self: &Arc<Self>, reactor: ReactorNumber, read: LogRead) {
         let (shared, shard) = (Arc::clone(self), read.shard);
-        let done = move |response: Result<Portion, Unavailable>| {
+        let done = move |response: Result<MessageBatch, Unavailable>| {
             let response = response.ok();
-            shared.mailboxes[reactor.index()].put(Mail::CatchUp { shard, response });
+            shared.mailboxes[reactor.index()].put(ReactorEvent::CatchUp { shard, response });
         };
         self.control.read_log(read, Box::new(done));
     }

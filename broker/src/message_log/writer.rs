@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_model::ids::{Epoch, Revision, SessionId};
-use quorate_model::message_log::{KeptMessage, MessageWriter, PublishId};
+use quorate_model::message_log::{MessageWriter, PublishId, StoredMessage};
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::session::Ticket;
+use quorate_mqtt::session::AckToken;
 
-use crate::neighbours::Outstanding;
+use crate::neighbours::PendingAckId;
 use crate::seat::ReactorNumber;
 use crate::session_table::SessionKey;
 
@@ -25,12 +25,12 @@ const RELEASE_BYTES: usize = 64;
 /// Who waits until something is written, in the terms of a reactor.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LogWaiter {
-    Message(Outstanding),
+    Message(PendingAckId),
     /// A client whose message is complete then.
     Release {
         session: SessionKey,
         number: SessionNumber,
-        ticket: Ticket,
+        ticket: AckToken,
     },
 }
 
@@ -67,7 +67,7 @@ impl LogWriter {
     /// its publisher should be held.
     pub(crate) fn keep(
         &self,
-        message: &KeptMessage<'_>,
+        message: &StoredMessage<'_>,
         view: Revision,
         waiter: Option<(ReactorNumber, LogWaiter)>,
     ) -> bool {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     fn keep(writer: &LogWriter, id: PublishId) {
-        let message = KeptMessage {
+        let message = StoredMessage {
             id: Some(id),
             topic: "t",
             rest: b"",
@@ -201,7 +201,7 @@ mod tests {
     }
 
     fn waiter() -> Option<(ReactorNumber, LogWaiter)> {
-        let outstanding = Outstanding {
+        let outstanding = PendingAckId {
             place: 0,
             tenant: 0,
         };

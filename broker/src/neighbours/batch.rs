@@ -18,9 +18,9 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_model::ids::Incarnation;
 use quorate_model::retained::QoS;
-use quorate_model::stable_hash::ClientMark;
-use quorate_mqtt::message::{Passing, Traits};
-use quorate_mqtt::moment::Moment;
+use quorate_model::stable_hash::ClientHash;
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::moment::MonotonicTime;
 use thiserror::Error;
 
 const OPENING: u8 = 0;
@@ -52,12 +52,12 @@ pub(crate) enum Frame {
         /// For [`read_messages`].
         messages: Bytes,
     },
-    Acceptances(Acceptances),
+    Acceptances(BatchAcks),
 }
 
 /// How far the batches of a line are accepted, in each lane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Acceptances {
+pub(crate) struct BatchAcks {
     pub(super) line: u64,
     pub(super) lanes: BTreeMap<u8, u64>,
 }
@@ -84,12 +84,12 @@ pub(crate) struct BatchWriter(Vec<u8>);
 /// A message where it lies in a batch, with the filters of the groups that it is for.
 #[derive(Debug)]
 pub(crate) struct ReceivedMessage<'a> {
-    pub(crate) message: Passing<'a>,
+    pub(crate) message: MessageRef<'a>,
     pub(crate) groups: Vec<&'a str>,
     pub(crate) hops: u8,
 }
 
-impl Acceptances {
+impl BatchAcks {
     /// What is known of an earlier line means nothing any more.
     pub(super) fn note(&mut self, line: u64, lane: u8, number: u64) {
         if line > self.line {
@@ -112,15 +112,15 @@ impl BatchWriter {
 
     pub(crate) fn add<'g>(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         groups: impl ExactSizeIterator<Item = &'g str>,
         hops: u8,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         self.make_header();
         let bytes = &mut self.0;
         let traits = &message.traits;
-        let expires = traits.expires != Moment::NEVER;
+        let expires = traits.expires != MonotonicTime::NEVER;
         let mut marks = traits.qos as u8;
         marks |= if traits.retain { RETAIN } else { 0 };
         marks |= if expires { EXPIRES } else { 0 };
@@ -178,7 +178,7 @@ impl Frame {
         bytes.into()
     }
 
-    pub(crate) fn acceptances(accepted: &Acceptances) -> Bytes {
+    pub(crate) fn acceptances(accepted: &BatchAcks) -> Bytes {
         let mut bytes = vec![ACCEPTANCES];
         bytes.extend_from_slice(&accepted.line.to_le_bytes());
         for (lane, number) in &accepted.lanes {
@@ -205,7 +205,7 @@ impl Frame {
                 })
             }
             ACCEPTANCES => {
-                let mut accepted = Acceptances {
+                let mut accepted = BatchAcks {
                     line: rest.number()?,
                     lanes: BTreeMap::new(),
                 };
@@ -222,7 +222,7 @@ impl Frame {
 /// Calls `found` with each message of a batch.
 pub(crate) fn read_messages(
     bytes: &[u8],
-    now: Moment,
+    now: MonotonicTime,
     mut found: impl FnMut(ReceivedMessage<'_>),
 ) -> Result<(), BatchError> {
     let mut rest = Reader(bytes);
@@ -280,7 +280,7 @@ impl<'a> Reader<'a> {
         self.take(length as usize)
     }
 
-    fn message(&mut self, now: Moment) -> Result<ReceivedMessage<'a>, BatchError> {
+    fn message(&mut self, now: MonotonicTime) -> Result<ReceivedMessage<'a>, BatchError> {
         let marks = self.byte()?;
         let qos = match marks & QOS {
             0 => QoS::AtMostOnce,
@@ -295,7 +295,7 @@ impl<'a> Reader<'a> {
         let (properties, payload) = (self.long()?, self.long()?);
         let expires = match marks & EXPIRES != 0 {
             true => now.plus_millis(self.number()?),
-            false => Moment::NEVER,
+            false => MonotonicTime::NEVER,
         };
         let mut groups = Vec::new();
         let mut publisher = None;
@@ -304,16 +304,16 @@ impl<'a> Reader<'a> {
                 groups.push(self.short_text()?);
             }
             let mark = self.number()?;
-            publisher = (mark != 0).then_some(ClientMark(mark));
+            publisher = (mark != 0).then_some(ClientHash(mark));
         }
-        let traits = Traits {
+        let traits = MessageMeta {
             qos,
             retain: marks & RETAIN != 0,
             expires,
             publisher,
         };
         Ok(ReceivedMessage {
-            message: Passing::new(traits, topic, properties, payload),
+            message: MessageRef::new(traits, topic, properties, payload),
             groups,
             hops: marks >> HOPS_AT,
         })
@@ -332,7 +332,7 @@ mod tests {
 
     use super::*;
 
-    const NOW: Moment = Moment::from_millis(1_000);
+    const NOW: MonotonicTime = MonotonicTime::from_millis(1_000);
 
     type Content = (u8, bool, Option<u64>, String, Vec<u8>, Vec<u8>, Vec<String>);
 
@@ -353,13 +353,13 @@ mod tests {
         let mut writer = BatchWriter::default();
         for (qos, retain, left, topic, properties, payload, groups) in contents {
             let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][usize::from(*qos)];
-            let traits = Traits {
+            let traits = MessageMeta {
                 qos,
                 retain: *retain,
-                expires: left.map_or(Moment::NEVER, |left| NOW.plus_millis(left)),
-                publisher: retain.then_some(ClientMark(7)),
+                expires: left.map_or(MonotonicTime::NEVER, |left| NOW.plus_millis(left)),
+                publisher: retain.then_some(ClientHash(7)),
             };
-            let message = Passing::new(traits, topic, properties, payload);
+            let message = MessageRef::new(traits, topic, properties, payload);
             writer.add(
                 &message,
                 groups.iter().map(String::as_str),
@@ -379,11 +379,11 @@ mod tests {
             };
             let mut read = Vec::new();
             read_messages(&messages, NOW, |received| {
-                let Passing { traits, topic, properties, payload, .. } = received.message;
+                let MessageRef { traits, topic, properties, payload, .. } = received.message;
                 assert_eq!(usize::from(received.hops), payload.len() % 8);
                 let has_publisher = traits.retain && !received.groups.is_empty();
-                assert_eq!(traits.publisher, has_publisher.then_some(ClientMark(7)));
-                let left = (traits.expires != Moment::NEVER)
+                assert_eq!(traits.publisher, has_publisher.then_some(ClientHash(7)));
+                let left = (traits.expires != MonotonicTime::NEVER)
                     .then(|| NOW.millis_until(traits.expires));
                 let groups = received.groups.into_iter().map(str::to_owned).collect();
                 read.push((
@@ -415,7 +415,7 @@ mod tests {
 
     #[test]
     fn frames() {
-        let mut accepted = Acceptances::default();
+        let mut accepted = BatchAcks::default();
         accepted.note(8, 0, 5);
         accepted.note(8, 7, u64::MAX);
         let life = Incarnation::new(3);

@@ -14,16 +14,16 @@ use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::notice::Notice;
 use quorate_model::state::view::ClusterView;
-use quorate_transport::{Courier, FlowReceiver, Transport, Way};
+use quorate_transport::{ForwardHandler, OneWayReceiver, StreamRoute, Transport};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 
 use super::driver;
-use super::intake::{BatchKey, Intake};
-use super::line::{Line, Relief};
-use super::tenure::Tenure;
+use super::intake::{BatchKey, PeerReceiver};
+use super::line::{PeerEvents, PeerSender};
+use super::tenure::ServingLease;
 use crate::banned::Banned;
-use crate::mailbox::Mail;
+use crate::mailbox::ReactorEvent;
 use crate::shared::Shared;
 
 /// How long reactors may take to act on a notice: one that stops does not any more.
@@ -31,7 +31,7 @@ pub(crate) const ACT: Duration = Duration::from_secs(2);
 
 /// A handle; clones share it. It is there before the broker, and outlives it.
 #[derive(Clone, Default)]
-pub struct Neighbours {
+pub struct Peers {
     inner: Arc<Inner>,
 }
 
@@ -41,11 +41,11 @@ pub(super) struct Inner {
     members: Mutex<BTreeMap<NodeId, Incarnation>>,
     /// Those besides this node.
     cores: Mutex<Vec<NodeId>>,
-    lines: RwLock<BTreeMap<NodeId, Arc<Line>>>,
+    lines: RwLock<BTreeMap<NodeId, Arc<PeerSender>>>,
     has_lines: AtomicBool,
-    tenure: Mutex<Tenure>,
+    tenure: Mutex<ServingLease>,
     last_line: AtomicU32,
-    intakes: Mutex<BTreeMap<NodeId, Arc<Intake>>>,
+    intakes: Mutex<BTreeMap<NodeId, Arc<PeerReceiver>>>,
     network: RwLock<Option<(Transport, Handle)>>,
     /// It ends before this, and takes what it holds with it.
     broker: OnceLock<Weak<Shared>>,
@@ -53,7 +53,7 @@ pub(super) struct Inner {
     pub(super) room: Notify,
 }
 
-impl Neighbours {
+impl Peers {
     /// Takes note of who serves clients. Called whenever members have changed, while nobody
     /// can look at the view: so whoever finds a node in it finds the line to it, too.
     pub fn members_changed(&self, view: &ClusterView) {
@@ -86,7 +86,7 @@ impl Neighbours {
             match notice {
                 Notice::Taken { client, epoch } => {
                     let done = done.clone();
-                    broker.mailbox_of(&client).put(Mail::Taken {
+                    broker.mailbox_of(&client).put(ReactorEvent::Taken {
                         client,
                         epoch,
                         done,
@@ -96,21 +96,21 @@ impl Neighbours {
                     client,
                     will,
                     epoch,
-                } => broker.mailbox_of(&client).put(Mail::WillDue {
+                } => broker.mailbox_of(&client).put(ReactorEvent::WillDue {
                     client,
                     epoch,
                     will,
                 }),
                 Notice::Kicked { client, epoch } => {
                     let mailbox = broker.mailbox_of(&client);
-                    mailbox.put(Mail::Kicked { client, epoch });
+                    mailbox.put(ReactorEvent::Kicked { client, epoch });
                 }
                 Notice::Wanted { client, epoch } => {
                     let mailbox = broker.mailbox_of(&client);
-                    mailbox.put(Mail::Wanted { client, epoch });
+                    mailbox.put(ReactorEvent::Wanted { client, epoch });
                 }
                 Notice::Left { client } => {
-                    broker.mailbox_of(&client).put(Mail::Left(client));
+                    broker.mailbox_of(&client).put(ReactorEvent::Left(client));
                 }
             }
         }
@@ -123,7 +123,7 @@ impl Neighbours {
         if let Some(broker) = self.inner.broker() {
             let banned: Arc<Banned> = Arc::new(subjects.into_iter().collect());
             for mailbox in &broker.mailboxes {
-                mailbox.put(Mail::Banned(Arc::clone(&banned)));
+                mailbox.put(ReactorEvent::Banned(Arc::clone(&banned)));
             }
         }
     }
@@ -135,14 +135,14 @@ impl Neighbours {
         };
         let (done, mut all_done) = mpsc::channel::<()>(1);
         for mailbox in &broker.mailboxes {
-            mailbox.put(Mail::Announce(done.clone()));
+            mailbox.put(ReactorEvent::Announce(done.clone()));
         }
         drop(done);
         async move { while all_done.recv().await.is_some() {} }.boxed()
     }
 
     /// Has the broker serve for so long.
-    pub fn serve(&self, tenure: Tenure) {
+    pub fn serve(&self, tenure: ServingLease) {
         *locked(&self.inner.tenure) = tenure;
         if let Some(broker) = self.inner.broker() {
             broker.serve(tenure);
@@ -153,7 +153,7 @@ impl Neighbours {
     pub fn send_away(&self) {
         if let Some(broker) = self.inner.broker() {
             for mailbox in &broker.mailboxes {
-                mailbox.put(Mail::SendAway);
+                mailbox.put(ReactorEvent::SendAway);
             }
         }
     }
@@ -180,7 +180,7 @@ impl Neighbours {
         self.inner.has_lines.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn line(&self, node: NodeId) -> Option<Arc<Line>> {
+    pub(crate) fn line(&self, node: NodeId) -> Option<Arc<PeerSender>> {
         self.inner.line(node)
     }
 
@@ -248,10 +248,10 @@ impl Neighbours {
 
 impl Inner {
     /// Lines are numbered within the lives of this node, which are numbered themselves.
-    fn new_line(&self, life: Incarnation, to: Origin) -> Arc<Line> {
+    fn new_line(&self, life: Incarnation, to: Origin) -> Arc<PeerSender> {
         let number = self.last_line.fetch_add(1, Ordering::Relaxed) + 1;
         let number = life.get() << 32 | u64::from(number);
-        let line = Arc::new(Line::new(to, number));
+        let line = Arc::new(PeerSender::new(to, number));
         // The other node may have sent something before this one knew of it.
         if let Some(intake) = locked(&self.intakes).get(&to.node) {
             line.accept_all(&intake.accepted());
@@ -277,16 +277,16 @@ impl Inner {
         others.nth(turn % count.max(1))
     }
 
-    pub(super) fn line(&self, node: NodeId) -> Option<Arc<Line>> {
+    pub(super) fn line(&self, node: NodeId) -> Option<Arc<PeerSender>> {
         let lines = self.lines.read().unwrap_or_else(PoisonError::into_inner);
         lines.get(&node).cloned()
     }
 
-    pub(super) fn intake(&self, node: NodeId) -> Arc<Intake> {
+    pub(super) fn intake(&self, node: NodeId) -> Arc<PeerReceiver> {
         let mut intakes = locked(&self.intakes);
         let intake = intakes
             .entry(node)
-            .or_insert_with(|| Arc::new(Intake::new(node)));
+            .or_insert_with(|| Arc::new(PeerReceiver::new(node)));
         Arc::clone(intake)
     }
 
@@ -300,29 +300,29 @@ impl Inner {
     }
 
     /// Tells the reactors what they need not wait for any longer.
-    pub(super) fn relieve(&self, relief: Relief) {
+    pub(super) fn relieve(&self, relief: PeerEvents) {
         let Some(broker) = self.broker() else {
             return;
         };
         for (reactor, outstanding) in relief.accepted {
             if let Some(mailbox) = broker.mailboxes.get(reactor.index()) {
-                mailbox.put(Mail::Accepted(outstanding));
+                mailbox.put(ReactorEvent::Accepted(outstanding));
             }
         }
         for (reactor, orphans) in relief.orphans {
             if let Some(mailbox) = broker.mailboxes.get(reactor.index()) {
-                mailbox.put(Mail::Orphans(orphans));
+                mailbox.put(ReactorEvent::Orphans(orphans));
             }
         }
         if relief.has_other_load {
             for mailbox in &broker.mailboxes {
-                mailbox.put(Mail::LineLoad);
+                mailbox.put(ReactorEvent::LineLoad);
             }
         }
     }
 }
 
-impl Courier for Neighbours {
+impl ForwardHandler for Peers {
     fn begin(&self, transport: &Transport) {
         {
             let network = &self.inner.network;
@@ -332,8 +332,13 @@ impl Courier for Neighbours {
         self.settle();
     }
 
-    fn receive(&self, from: Origin, way: Way, flow: FlowReceiver) -> BoxFuture<'static, ()> {
-        if way == Way::ByCore
+    fn receive(
+        &self,
+        from: Origin,
+        way: StreamRoute,
+        flow: OneWayReceiver,
+    ) -> BoxFuture<'static, ()> {
+        if way == StreamRoute::ByCore
             && let Some(back) = self.inner.line(from.node)
         {
             back.doubt();
@@ -346,7 +351,7 @@ impl Courier for Neighbours {
         if let Some(broker) = self.inner.broker() {
             let in_full = clients.len() == 1;
             for client in clients {
-                broker.mailbox_of(&client).put(Mail::Describe {
+                broker.mailbox_of(&client).put(ReactorEvent::Describe {
                     client,
                     in_full,
                     answer: answer.clone(),
@@ -380,7 +385,7 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl fmt::Debug for Neighbours {
+impl fmt::Debug for Peers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Neighbours")
     }

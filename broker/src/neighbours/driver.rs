@@ -6,14 +6,14 @@ use std::time::Duration;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::mutant::Mutant;
 use quorate_model::protocol::control::ControlRequest;
-use quorate_transport::{Backoff, FlowReceiver, FlowSender, Service, Transport};
+use quorate_transport::{Backoff, OneWayReceiver, OneWaySender, Service, Transport};
 
 use super::batch::Frame;
 use super::courier::Inner;
-use super::intake::{BatchKey, Intake, Received, Verdict};
-use super::line::Line;
-use crate::mailbox::Mail;
-use crate::metrics::Detour;
+use super::intake::{BatchKey, PeerReceiver, Received, Verdict};
+use super::line::PeerSender;
+use crate::mailbox::ReactorEvent;
+use crate::metrics::RelayGuard;
 use crate::shared::Shared;
 
 const OPEN: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const TRY_AGAIN: Duration = Duration::from_secs(2);
 const BROKER_STARTS: Duration = Duration::from_millis(50);
 
 /// Sends what is put on the line, over one connection after the other, until it ends.
-pub(super) async fn run(inner: Arc<Inner>, line: Arc<Line>) {
+pub(super) async fn run(inner: Arc<Inner>, line: Arc<PeerSender>) {
     let mut detours = 0;
     let mut backoff = Backoff::default();
     while !line.is_over() {
@@ -67,14 +67,14 @@ pub(super) async fn run(inner: Arc<Inner>, line: Arc<Line>) {
 }
 
 /// Nobody knows what has arrived of what was sent.
-fn begin_again(inner: &Inner, line: &Line) {
+fn begin_again(inner: &Inner, line: &PeerSender) {
     line.rewind();
     line.accept_all(&inner.intake(line.to.node).accepted());
 }
 
 /// Returns when the other node should have answered and does not. A connection may take much
 /// longer to notice.
-async fn falls_silent(line: &Line, transport: &Transport) {
+async fn falls_silent(line: &PeerSender, transport: &Transport) {
     loop {
         tokio::time::sleep(LOOK).await;
         if line.is_doubtful() && !answers(line.to.node, transport).await {
@@ -90,12 +90,12 @@ async fn answers(node: NodeId, transport: &Transport) -> bool {
 }
 
 /// Sends by way of a core, until that is of no use or the node can be reached again.
-async fn go_by(core: NodeId, inner: &Inner, line: &Line, transport: &Transport) {
+async fn go_by(core: NodeId, inner: &Inner, line: &PeerSender, transport: &Transport) {
     let Ok(flow) = transport.open_detour(core, line.to.node, OPEN).await else {
         return;
     };
     let broker = inner.broker();
-    let _counted = broker.map(|broker| Detour::begin(&broker.metrics));
+    let _counted = broker.map(|broker| RelayGuard::begin(&broker.metrics));
     let is_reached = async {
         loop {
             tokio::time::sleep(TRY_AGAIN).await;
@@ -111,7 +111,7 @@ async fn go_by(core: NodeId, inner: &Inner, line: &Line, transport: &Transport) 
 }
 
 /// Returns when the connection is lost, or the line has ended.
-async fn drive(line: &Line, mut flow: FlowSender) {
+async fn drive(line: &PeerSender, mut flow: OneWaySender) {
     let mut lost = std::pin::pin!(flow.lost());
     let mut frames = vec![Frame::opening(line.number, line.to.incarnation)];
     while !line.is_over() {
@@ -131,7 +131,7 @@ async fn drive(line: &Line, mut flow: FlowSender) {
 
 /// Takes in what another node sends, until it ends or breaks the rules; then it sends again
 /// what was not accepted.
-pub(super) async fn receive(inner: Arc<Inner>, from: Origin, mut flow: FlowReceiver) {
+pub(super) async fn receive(inner: Arc<Inner>, from: Origin, mut flow: OneWayReceiver) {
     if inner.broker().is_none() {
         tokio::time::sleep(BROKER_STARTS).await;
     }
@@ -168,7 +168,7 @@ pub(super) async fn receive(inner: Arc<Inner>, from: Origin, mut flow: FlowRecei
 
 async fn take(
     inner: &Inner,
-    from: &Arc<Intake>,
+    from: &Arc<PeerReceiver>,
     line: &mut u64,
     frame: Frame,
 ) -> Result<(), String> {
@@ -200,7 +200,7 @@ async fn take(
                     lane,
                     number,
                 };
-                let mail = Mail::Received(Received { key, messages });
+                let mail = ReactorEvent::Received(Received { key, messages });
                 if broker.is_mutant(Mutant::Overtaking) && number % 10 == 0 {
                     return put_late(Arc::clone(&broker), lane, mail);
                 }
@@ -217,7 +217,7 @@ async fn take(
                     lane,
                     number,
                 };
-                mailbox.put(Mail::Received(Received { key, messages }));
+                mailbox.put(ReactorEvent::Received(Received { key, messages }));
             }
             match verdict {
                 Verdict::New | Verdict::Known => {}
@@ -236,7 +236,7 @@ async fn take(
     Ok(())
 }
 
-fn put_late(broker: Arc<Shared>, lane: u8, mail: Mail) {
+fn put_late(broker: Arc<Shared>, lane: u8, mail: ReactorEvent) {
     tokio::spawn(async move {
         tokio::time::sleep(Duration::from_millis(100)).await;
         broker.mailboxes[usize::from(lane) % broker.mailboxes.len()].put(mail);

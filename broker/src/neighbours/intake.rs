@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use quorate_model::ids::NodeId;
 
-use super::batch::Acceptances;
+use super::batch::BatchAcks;
 
 /// A batch on its way to the reactor that hands it out.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(crate) struct Received {
 /// Tells a batch from all others.
 #[derive(Debug)]
 pub(crate) struct BatchKey {
-    pub(crate) from: Arc<Intake>,
+    pub(crate) from: Arc<PeerReceiver>,
     pub(super) line: u64,
     pub(super) lane: u8,
     pub(super) number: u64,
@@ -26,7 +26,7 @@ pub(crate) struct BatchKey {
 
 /// Knows which batches have come, over whatever connection.
 #[derive(Debug)]
-pub(crate) struct Intake {
+pub(crate) struct PeerReceiver {
     pub(crate) node: NodeId,
     state: Mutex<State>,
 }
@@ -38,7 +38,7 @@ struct State {
     /// The last batch that came, in each lane.
     taken: BTreeMap<u8, u64>,
     /// Those whose messages are with their receivers.
-    accepted: Acceptances,
+    accepted: BatchAcks,
 }
 
 /// What is to be done with a batch.
@@ -53,7 +53,7 @@ pub(super) enum Verdict {
     Over,
 }
 
-impl Intake {
+impl PeerReceiver {
     pub(super) fn new(node: NodeId) -> Self {
         Self {
             node,
@@ -72,7 +72,7 @@ impl Intake {
         }
     }
 
-    pub(super) fn accepted(&self) -> Acceptances {
+    pub(super) fn accepted(&self) -> BatchAcks {
         self.locked().accepted.clone()
     }
 
@@ -115,7 +115,7 @@ impl Intake {
 mod tests {
     use super::*;
 
-    fn take(intake: &Intake, line: u64, lane: u8, number: u64) -> Verdict {
+    fn take(intake: &PeerReceiver, line: u64, lane: u8, number: u64) -> Verdict {
         let mut is_handed_on = false;
         let verdict = intake.take(line, lane, number, || is_handed_on = true);
         assert_eq!(is_handed_on, verdict == Verdict::New);
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn each_batch_is_taken_once_over_whatever_connection() {
-        let intake = Intake::new(NodeId::new(1));
+        let intake = PeerReceiver::new(NodeId::new(1));
         intake.open(7);
         for number in 1..=3 {
             assert_eq!(take(&intake, 7, 0, number), Verdict::New);
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn another_line_counts_from_the_beginning_and_ends_those_before() {
-        let intake = Intake::new(NodeId::new(1));
+        let intake = PeerReceiver::new(NodeId::new(1));
         intake.open(7);
         take(&intake, 7, 0, 1);
         intake.open(8);
@@ -153,7 +153,7 @@ mod tests {
         intake.open(7);
         intake.accept(7, 0, 1);
         assert_eq!(take(&intake, 7, 0, 2), Verdict::Over);
-        assert_eq!(intake.accepted(), Acceptances::default());
+        assert_eq!(intake.accepted(), BatchAcks::default());
         intake.accept(8, 0, 1);
         assert_eq!(intake.accepted().lanes, BTreeMap::from([(0, 1)]));
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_model::ids::Origin;
 use tokio::sync::Notify;
 
-use super::batch::{Acceptances, BatchWriter, Frame, HEADER_BYTES};
+use super::batch::{BatchAcks, BatchWriter, Frame, HEADER_BYTES};
 use crate::seat::ReactorNumber;
 
 /// With more than that on its way, no more is read from clients that publish to the node.
@@ -21,7 +21,7 @@ const SENT_AT_ONCE: usize = 256 * 1024;
 
 /// Somebody who waits until a batch is accepted; a number of the reactor that sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Outstanding {
+pub(crate) struct PendingAckId {
     pub(crate) place: u32,
     pub(crate) tenant: u32,
 }
@@ -40,25 +40,25 @@ pub(crate) enum Load {
 
 /// What an acceptance, or the end of the line, is to the reactors.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Relief {
+pub(crate) struct PeerEvents {
     /// Who waits no longer, by reactor.
-    pub(crate) accepted: BTreeMap<ReactorNumber, Vec<Outstanding>>,
+    pub(crate) accepted: BTreeMap<ReactorNumber, Vec<PendingAckId>>,
     /// What a node that is gone had not accepted, by the reactors that sent it.
-    pub(crate) orphans: BTreeMap<ReactorNumber, Vec<Orphans>>,
+    pub(crate) orphans: BTreeMap<ReactorNumber, Vec<UnackedBatch>>,
     /// Those who had to stop may go on, or have to look again at why.
     pub(crate) has_other_load: bool,
 }
 
 /// The messages of a batch whose receivers are gone with their node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Orphans {
+pub(crate) struct UnackedBatch {
     /// For [`read_messages`](super::read_messages).
     pub(crate) messages: Bytes,
-    pub(crate) waiting: Vec<Outstanding>,
+    pub(crate) waiting: Vec<PendingAckId>,
 }
 
-impl Orphans {
-    pub(crate) fn new(batch: BatchWriter, waiting: Vec<Outstanding>) -> Self {
+impl UnackedBatch {
+    pub(crate) fn new(batch: BatchWriter, waiting: Vec<PendingAckId>) -> Self {
         Self {
             messages: batch.into_messages(),
             waiting,
@@ -67,7 +67,7 @@ impl Orphans {
 }
 
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct PeerSender {
     pub(crate) to: Origin,
     /// Higher than that of any other one that this node had before.
     pub(super) number: u64,
@@ -81,7 +81,7 @@ struct State {
     lanes: BTreeMap<ReactorNumber, Lane>,
     bytes: usize,
     /// What this node has accepted from the other one, and has not said.
-    accepted: Acceptances,
+    accepted: BatchAcks,
     /// The other node has accepted something since it was last looked.
     has_moved: bool,
     /// It does not reach this one, so this one may not reach it.
@@ -105,10 +105,10 @@ struct Lane {
 struct Batch {
     number: u64,
     bytes: Bytes,
-    waiting: Vec<Outstanding>,
+    waiting: Vec<PendingAckId>,
 }
 
-impl Line {
+impl PeerSender {
     pub(crate) fn new(to: Origin, number: u64) -> Self {
         Self {
             to,
@@ -123,12 +123,12 @@ impl Line {
         &self,
         reactor: ReactorNumber,
         batch: BatchWriter,
-        waiting: Vec<Outstanding>,
-    ) -> Result<Load, Orphans> {
+        waiting: Vec<PendingAckId>,
+    ) -> Result<Load, UnackedBatch> {
         let load = {
             let mut state = self.locked();
             if state.is_over {
-                return Err(Orphans::new(batch, waiting));
+                return Err(UnackedBatch::new(batch, waiting));
             }
             let lane = state.lanes.entry(reactor).or_default();
             lane.number += 1;
@@ -153,7 +153,7 @@ impl Line {
     }
 
     /// Has it told again, after a connection on which that may have been lost.
-    pub(super) fn accept_all(&self, accepted: &Acceptances) {
+    pub(super) fn accept_all(&self, accepted: &BatchAcks) {
         for (lane, number) in &accepted.lanes {
             self.accept(accepted.line, *lane, *number);
         }
@@ -207,8 +207,8 @@ impl Line {
     }
 
     /// The other node has those batches, and all before them.
-    pub(super) fn accepted(&self, accepted: &Acceptances) -> Relief {
-        let mut relief = Relief::default();
+    pub(super) fn accepted(&self, accepted: &BatchAcks) -> PeerEvents {
+        let mut relief = PeerEvents::default();
         if accepted.line != self.number {
             // They are of the line that was there before this one.
             return relief;
@@ -240,26 +240,26 @@ impl Line {
     }
 
     /// No way leads to the node.
-    pub(super) fn lose_reach(&self) -> Relief {
+    pub(super) fn lose_reach(&self) -> PeerEvents {
         let mut state = self.locked();
         let before = state.load();
         state.is_out_of_reach = true;
-        Relief {
+        PeerEvents {
             has_other_load: state.load() != before,
-            ..Relief::default()
+            ..PeerEvents::default()
         }
     }
 
     /// The node is down by the cluster's decision.
-    pub(super) fn end(&self) -> Relief {
-        let mut relief = Relief::default();
+    pub(super) fn end(&self) -> PeerEvents {
+        let mut relief = PeerEvents::default();
         {
             let mut state = self.locked();
             state.is_over = true;
             relief.has_other_load = state.load() != Load::Light;
             state.bytes = 0;
             for (reactor, lane) in mem::take(&mut state.lanes) {
-                let orphans = lane.batches.into_iter().map(|batch| Orphans {
+                let orphans = lane.batches.into_iter().map(|batch| UnackedBatch {
                     messages: batch.bytes.slice(HEADER_BYTES..),
                     waiting: batch.waiting,
                 });
@@ -300,8 +300,8 @@ impl State {
 mod tests {
     use quorate_model::ids::{Incarnation, NodeId};
     use quorate_model::retained::QoS;
-    use quorate_mqtt::message::{Passing, Traits};
-    use quorate_mqtt::moment::Moment;
+    use quorate_mqtt::message::{MessageMeta, MessageRef};
+    use quorate_mqtt::moment::MonotonicTime;
 
     use super::*;
     use crate::neighbours::read_messages;
@@ -325,25 +325,30 @@ mod tests {
         assert_eq!(load(FULL_BYTES, false), Load::Full);
     }
 
-    fn line() -> Line {
+    fn line() -> PeerSender {
         let to = Origin {
             node: NodeId::new(1),
             incarnation: Incarnation::new(1),
         };
-        Line::new(to, 8)
+        PeerSender::new(to, 8)
     }
 
     fn batch(payload: usize) -> BatchWriter {
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: QoS::AtLeastOnce,
             retain: false,
-            expires: Moment::NEVER,
+            expires: MonotonicTime::NEVER,
             publisher: None,
         };
         let payload = vec![0; payload];
         let mut batch = BatchWriter::default();
-        let message = Passing::new(traits, "t", &[], &payload);
-        batch.add(&message, std::iter::empty::<&str>(), 0, Moment::NEVER);
+        let message = MessageRef::new(traits, "t", &[], &payload);
+        batch.add(
+            &message,
+            std::iter::empty::<&str>(),
+            0,
+            MonotonicTime::NEVER,
+        );
         batch
     }
 
@@ -358,18 +363,18 @@ mod tests {
         assert!(line.is_empty());
     }
 
-    fn accepted(line: &Line, lane: u8, number: u64) -> Relief {
-        let mut accepted = Acceptances::default();
+    fn accepted(line: &PeerSender, lane: u8, number: u64) -> PeerEvents {
+        let mut accepted = BatchAcks::default();
         accepted.note(line.number, lane, number);
         line.accepted(&accepted)
     }
 
-    fn who(place: u32) -> Outstanding {
-        Outstanding { place, tenant: 0 }
+    fn who(place: u32) -> PendingAckId {
+        PendingAckId { place, tenant: 0 }
     }
 
     /// The lanes and numbers of the batches that are to be sent.
-    fn taken(line: &Line) -> Vec<(u8, u64)> {
+    fn taken(line: &PeerSender) -> Vec<(u8, u64)> {
         let mut frames = Vec::new();
         line.take(&mut frames);
         let frames = frames.iter().map(|frame| Frame::read(frame).unwrap());
@@ -395,9 +400,9 @@ mod tests {
         line.rewind();
         assert_eq!(taken(&line), [(0, 3), (1, 1)]);
         // It came over the last connection, late.
-        assert_eq!(accepted(&line, 0, 2), Relief::default());
+        assert_eq!(accepted(&line, 0, 2), PeerEvents::default());
         assert_eq!(accepted(&line, 0, 3).accepted[&ZERO], [who(2)]);
-        assert_eq!(accepted(&line, 1, 1), Relief::default());
+        assert_eq!(accepted(&line, 1, 1), PeerEvents::default());
         line.rewind();
         assert_eq!(taken(&line), []);
     }
@@ -406,9 +411,9 @@ mod tests {
     fn what_was_accepted_of_another_line_says_nothing_of_this_one() {
         let line = line();
         line.send(ZERO, batch(1), vec![who(0)]).unwrap();
-        let mut earlier = Acceptances::default();
+        let mut earlier = BatchAcks::default();
         earlier.note(line.number - 1, 0, 9);
-        assert_eq!(line.accepted(&earlier), Relief::default());
+        assert_eq!(line.accepted(&earlier), PeerEvents::default());
         assert_eq!(accepted(&line, 0, 1).accepted[&ZERO], [who(0)]);
     }
 
@@ -438,7 +443,7 @@ mod tests {
         let orphans = &line.end().orphans[&ONE];
         assert_eq!((orphans.len(), &orphans[0].waiting), (1, &vec![who(5)]));
         let mut topics = Vec::new();
-        let read = read_messages(&orphans[0].messages, Moment::NEVER, |received| {
+        let read = read_messages(&orphans[0].messages, MonotonicTime::NEVER, |received| {
             topics.push(received.message.topic.to_owned());
         });
         assert_eq!((read, topics), (Ok(()), vec!["t".to_owned()]));

@@ -20,7 +20,7 @@ mod tenure;
 
 pub(crate) use batch::{BatchWriter, MOST_HOPS, ReceivedMessage, read_messages};
 pub(crate) use courier::ACT;
-pub use courier::Neighbours;
+pub use courier::Peers;
 pub(crate) use intake::Received;
-pub(crate) use line::{Load, Orphans, Outstanding};
-pub use tenure::Tenure;
+pub(crate) use line::{Load, PendingAckId, UnackedBatch};
+pub use tenure::ServingLease;

@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 /// What a node has of its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Tenure {
+pub enum ServingLease {
     /// Others may have its clients: it acknowledges nothing, and lets nobody in.
     Over,
     /// A lease. A node that stood still must not go on before it has looked at the time.
@@ -14,7 +14,7 @@ pub enum Tenure {
     Lasting,
 }
 
-impl Tenure {
+impl ServingLease {
     pub(super) fn is_over(self) -> bool {
         match self {
             Self::Over => true,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream};
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -14,14 +14,14 @@ use tokio::time::timeout;
 use super::bridge::{self, BridgeLimits};
 use super::listener::Order;
 use crate::connection::Socket;
-use crate::mailbox::{Mail, Newcomer};
+use crate::mailbox::{AcceptedSocket, ReactorEvent};
 use crate::shared::Shared;
 use crate::tls::ClientNames;
 
 /// With more handshakes than that under way an address has to show that it can receive.
 const TRUSTING_HANDSHAKES: usize = 64;
 
-pub(super) struct Door {
+pub(super) struct AcceptState {
     pub(super) shared: Arc<Shared>,
     /// The place of the listener among the configured ones.
     pub(super) listener: usize,
@@ -32,21 +32,21 @@ pub(super) struct Door {
 }
 
 /// Counts a connection for as long as there is something of it.
-pub(super) struct Counted(Arc<Door>);
+pub(super) struct ConnectionPermit(Arc<AcceptState>);
 
 /// Counts a connection that has no stream yet.
-struct Handshake(Arc<Door>);
+struct Handshake(Arc<AcceptState>);
 
-impl Counted {
+impl ConnectionPermit {
     /// None if there are all that may be.
-    pub(super) fn take(door: &Arc<Door>) -> Option<Self> {
+    pub(super) fn take(door: &Arc<AcceptState>) -> Option<Self> {
         door.shared.listeners[door.listener]
             .enter()
             .then(|| Self(Arc::clone(door)))
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.0.shared.listeners[self.0.listener].exit();
     }
@@ -58,7 +58,7 @@ impl Drop for Handshake {
     }
 }
 
-impl Door {
+impl AcceptState {
     /// Whether somebody has to come again with a token, so that nobody makes this node
     /// work, or send, for addresses that are not his.
     pub(super) fn wants_proof(&self, incoming: &Incoming) -> bool {
@@ -71,12 +71,12 @@ impl Door {
         far: UnixStream,
         peer: &Connection,
         is_certified: bool,
-        until: Moment,
+        until: MonotonicTime,
     ) -> oneshot::Receiver<()> {
         let (presence, absence) = oneshot::channel();
         let mailboxes = &self.shared.mailboxes;
         let turn = self.handed_over.fetch_add(1, Ordering::Relaxed);
-        mailboxes[turn % mailboxes.len()].put(Mail::Newcomer(Newcomer {
+        mailboxes[turn % mailboxes.len()].put(ReactorEvent::Newcomer(AcceptedSocket {
             listener: self.listener,
             socket: Socket::Bridge {
                 stream: mio::net::UnixStream::from_std(far),
@@ -92,7 +92,7 @@ impl Door {
 
 /// From the first packet of a connection to its end.
 pub(super) async fn serve(
-    counted: Counted,
+    counted: ConnectionPermit,
     incoming: Incoming,
     mut orders: watch::Receiver<Order>,
 ) {

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::bridge::expect_no_panic;
 use super::config::server_config;
-use super::door::{Counted, Door, serve};
+use super::door::{AcceptState, ConnectionPermit, serve};
 use crate::shared::Shared;
 use crate::token_bucket::TokenBucket;
 
@@ -52,7 +52,7 @@ impl QuicListener {
             Endpoint::new(config, None, socket, Arc::new(TokioRuntime))?
         };
         let (orders, receiver) = watch::channel(Order::Serve);
-        let door = Arc::new(Door {
+        let door = Arc::new(AcceptState {
             shared: Arc::clone(shared),
             listener,
             handed_over: AtomicUsize::new(0),
@@ -96,14 +96,14 @@ impl QuicListener {
 
 struct Acceptor {
     endpoint: Endpoint,
-    door: Arc<Door>,
+    door: Arc<AcceptState>,
     orders: watch::Receiver<Order>,
     pace: Option<TokenBucket>,
     connections: JoinSet<()>,
 }
 
 impl Acceptor {
-    fn new(endpoint: Endpoint, door: Arc<Door>, orders: watch::Receiver<Order>) -> Self {
+    fn new(endpoint: Endpoint, door: Arc<AcceptState>, orders: watch::Receiver<Order>) -> Self {
         let rate = door.shared.listeners[door.listener].config.max_connect_rate;
         let now = door.shared.clock.now();
         Self {
@@ -154,7 +154,7 @@ impl Acceptor {
         if let Some(pace) = &mut self.pace {
             pace.take(1);
         }
-        match Counted::take(&self.door) {
+        match ConnectionPermit::take(&self.door) {
             Some(counted) => {
                 let serving = serve(counted, incoming, self.orders.clone());
                 self.connections.spawn(serving);
@@ -189,7 +189,7 @@ impl Acceptor {
 /// Those above the rate wait. None when there is no socket any more.
 async fn next(
     endpoint: &Endpoint,
-    door: &Door,
+    door: &AcceptState,
     pace: &mut Option<TokenBucket>,
 ) -> Option<Incoming> {
     if let Some(pace) = pace {

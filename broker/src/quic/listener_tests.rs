@@ -3,33 +3,33 @@ use std::time::Instant;
 
 use mio::{Poll, Token, Waker};
 use quorate_model::ids::Revision;
-use quorate_model::mutant::Planted;
-use quorate_model::retained::RetainedBound;
+use quorate_model::mutant::ActiveMutant;
+use quorate_model::retained::RetainedQuota;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use quorate_mqtt::limits::Limits;
 
 use super::*;
-use crate::authentication::Doorkeeper;
-use crate::carrier::Carrier;
+use crate::authentication::Authenticator;
+use crate::carrier::ListenerTransport;
 use crate::config::{AuthenticationConfig, BrokerConfig, ListenerConfig, SharedStrategy};
-use crate::control_plane::{ControlPlane, Done, Patience};
+use crate::control_plane::{ControlPlane, ProposalCallback, VisibilityWait};
 use crate::listener::Listener;
 use crate::mailbox::Mailbox;
-use crate::neighbours::Neighbours;
+use crate::neighbours::Peers;
 use crate::reactor::Clock;
 
 /// Nobody comes so far that it is asked.
 struct NoCluster;
 
 impl ControlPlane for NoCluster {
-    fn propose(&self, commands: Vec<Command>, _: Done) {
+    fn propose(&self, commands: Vec<Command>, _: ProposalCallback) {
         panic!("{commands:?} was proposed");
     }
 
     fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
 
-    fn when_heeded(&self, _: Revision, _: Patience, then: Box<dyn FnOnce(bool) + Send>) {
+    fn when_heeded(&self, _: Revision, _: VisibilityWait, then: Box<dyn FnOnce(bool) + Send>) {
         then(true);
     }
 }
@@ -44,7 +44,7 @@ fn shared() -> Arc<Shared> {
         first_packet_timeout: Duration::from_secs(20),
         max_bytes_rate: None,
         max_messages_rate: None,
-        carrier: Carrier::TCP,
+        carrier: ListenerTransport::TCP,
     };
     let config = BrokerConfig {
         listeners: vec![listener.clone()],
@@ -52,16 +52,16 @@ fn shared() -> Arc<Shared> {
         limits: Limits::default(),
         max_partial_packet_bytes: 1 << 20,
         max_sessions: 100,
-        retained_bound: RetainedBound::NONE,
+        retained_bound: RetainedQuota::NONE,
         shared_strategy: SharedStrategy::RoundRobin,
         keeps_qos_0: false,
         threads: 1,
         server_reference: None,
         hash_seed: 7,
         drain_timeout: Duration::from_secs(5),
-        planted: Planted::NOTHING,
+        planted: ActiveMutant::NOTHING,
     };
-    let doorkeeper = Doorkeeper::new(&config.authentication).unwrap();
+    let doorkeeper = Authenticator::new(&config.authentication).unwrap();
     let waker = Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();
     Arc::new(Shared::new(
         config,
@@ -69,7 +69,7 @@ fn shared() -> Arc<Shared> {
         Arc::new(NoCluster),
         doorkeeper,
         vec![Mailbox::new(waker)],
-        Neighbours::default(),
+        Peers::default(),
         Clock::start(),
     ))
 }

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Token};
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 
 use super::Reactor;
 use crate::connection::{Connection, ConnectionKey, Phase, Sequencer, Socket};
-use crate::deadlines::Subject;
-use crate::mailbox::Newcomer;
+use crate::deadlines::Timer;
+use crate::mailbox::AcceptedSocket;
 use crate::token_bucket::TokenBucket;
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl ListenerSocket {
         socket: TcpListener,
         place: usize,
         rate: Option<NonZeroU32>,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Self {
         let pace = rate.map(|rate| TokenBucket::full(rate, now));
         Self {
@@ -47,7 +47,7 @@ impl ListenerSocket {
     }
 
     /// When the next connection may be accepted, if that is later.
-    fn must_wait(&mut self, now: Moment) -> Option<Moment> {
+    fn must_wait(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
         let pace = self.pace.as_mut()?;
         (pace.available(now) == 0).then(|| pace.ready_at(1))
     }
@@ -64,11 +64,11 @@ impl Reactor {
 
     /// Those above the rate, and those after a fault, stay in the queue of the system
     /// for a while.
-    fn accept_later(&mut self, listener: usize, at: Moment) {
+    fn accept_later(&mut self, listener: usize, at: MonotonicTime) {
         if let Some(socket) = self.listeners.get_mut(listener)
             && !std::mem::replace(&mut socket.waits, true)
         {
-            self.deadlines.add(at, Subject::Listener(listener as u16));
+            self.deadlines.add(at, Timer::Listener(listener as u16));
         }
     }
 
@@ -123,9 +123,9 @@ impl Reactor {
 
     /// One that has come in over QUIC. Its listener counts it for as long as there is
     /// something of it there.
-    pub(super) fn on_newcomer(&mut self, newcomer: Newcomer) {
+    pub(super) fn on_newcomer(&mut self, newcomer: AcceptedSocket) {
         if !self.is_draining {
-            let Newcomer {
+            let AcceptedSocket {
                 listener,
                 socket,
                 peer,
@@ -141,7 +141,7 @@ impl Reactor {
         place: usize,
         socket: Socket,
         peer: SocketAddr,
-        until: Moment,
+        until: MonotonicTime,
     ) -> bool {
         let shared = &self.shared;
         let layers = match shared.listeners[place].layers(self.now).build() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_model::ids::Epoch;
-use quorate_model::session::Entrance;
+use quorate_model::session::SessionGrant;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will;
 use quorate_model::state::command::Command;
@@ -11,12 +11,12 @@ use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Farewell, Input};
+use quorate_mqtt::session::{DisconnectReason, Input};
 use tokio::sync::mpsc;
 
 use super::{DueWill, Reactor, Unsubscription};
-use crate::deadlines::Subject;
-use crate::proposals::Purpose;
+use crate::deadlines::Timer;
+use crate::proposals::Continuation;
 use crate::session_table::SessionKey;
 
 /// Clients that were taken while it was not known here whether this node has them.
@@ -27,7 +27,7 @@ const PAUSE_MS: u64 = 200;
 
 /// What the cluster has to be told of again.
 #[derive(Debug)]
-pub(super) enum Announcement {
+pub(super) enum ResyncItem {
     Client(SessionKey, SessionNumber, Option<Done>),
     Route(TopicFilter, Done),
     Unsubscription(Box<Unsubscription>),
@@ -70,7 +70,7 @@ impl Reactor {
     pub(super) fn end_session(&mut self, session: SessionKey, reason: ReasonCode) {
         let number = self.sessions.number(session);
         if self.sessions[session].connection.is_some() {
-            let output = self.handle(session, Input::Disconnect(Farewell::new(reason)));
+            let output = self.handle(session, Input::Disconnect(DisconnectReason::new(reason)));
             self.on_output(session, output);
         }
         // It may have ended with its connection.
@@ -89,7 +89,7 @@ impl Reactor {
         let unannounced = std::mem::take(&mut self.unannounced);
         for what in unannounced {
             match what {
-                Announcement::Will(will) => self.ask_for_will(*will),
+                ResyncItem::Will(will) => self.ask_for_will(*will),
                 other => self.unannounced.push(other),
             }
         }
@@ -108,7 +108,7 @@ impl Reactor {
         // As long as the router is held, as whoever ends the last subscription does.
         let router = self.shared.router();
         if router.has(&filter) {
-            let purpose = Purpose::Announced {
+            let purpose = Continuation::Announced {
                 filter: filter.clone(),
                 done,
             };
@@ -131,7 +131,7 @@ impl Reactor {
         let will = will.map(|will| will.to_kept(state.session_expiry_s()));
         entry.is_reclaimed = true;
         let had_kept_will = std::mem::replace(&mut entry.has_kept_will, will.is_some());
-        let purpose = Purpose::Reclaim {
+        let purpose = Continuation::Reclaim {
             session,
             number: state.number(),
             had_kept_will,
@@ -219,17 +219,17 @@ impl Reactor {
     }
 
     /// Leaves a session that this node had no reason to claim, without the will that it came with.
-    fn undo_claim(&mut self, client: ClientId, entrance: &Entrance) {
+    fn undo_claim(&mut self, client: ClientId, entrance: &SessionGrant) {
         let epoch = entrance.epoch;
         match entrance.before {
             // It began with the claim, and its client would take it for the one that it had.
-            None => self.ask(Command::Release { client, epoch }, Purpose::Nothing),
+            None => self.ask(Command::Release { client, epoch }, Continuation::Nothing),
             Some(_) => {
                 let take = Command::TakeWill {
                     client: client.clone(),
                     epoch,
                 };
-                self.ask(take, Purpose::Nothing);
+                self.ask(take, Continuation::Nothing);
                 self.give_back(client, epoch);
             }
         }
@@ -243,17 +243,17 @@ impl Reactor {
     /// what was published meanwhile, and has to know.
     fn have_connect_anew(&mut self, session: SessionKey) {
         if self.sessions[session].connection.is_some() {
-            let farewell = Farewell::new(ReasonCode::UseAnotherServer);
+            let farewell = DisconnectReason::new(ReasonCode::UseAnotherServer);
             let output = self.handle(session, Input::Disconnect(farewell));
             self.on_output(session, output);
         }
     }
 
     /// The cluster has not answered. Whoever waits for it waits on.
-    pub(super) fn announce_later(&mut self, what: Announcement) {
+    pub(super) fn announce_later(&mut self, what: ResyncItem) {
         if self.unannounced.is_empty() {
             let at = self.now.plus_millis(PAUSE_MS);
-            self.deadlines.add(at, Subject::Unannounced);
+            self.deadlines.add(at, Timer::Unannounced);
         }
         self.unannounced.push(what);
     }
@@ -261,7 +261,7 @@ impl Reactor {
     pub(super) fn on_unannounced_deadline(&mut self) {
         for what in std::mem::take(&mut self.unannounced) {
             match what {
-                Announcement::Client(session, number, done) => {
+                ResyncItem::Client(session, number, done) => {
                     let entry = self.sessions.get(session);
                     let entry = entry.filter(|entry| entry.session.number() == number);
                     match entry.map(|entry| entry.epoch) {
@@ -269,9 +269,9 @@ impl Reactor {
                         None => self.settle_belated(number, None),
                     }
                 }
-                Announcement::Route(filter, done) => self.announce_route(filter, done),
-                Announcement::Unsubscription(given_up) => self.end_subscription(given_up),
-                Announcement::Will(will) => self.ask_for_will(*will),
+                ResyncItem::Route(filter, done) => self.announce_route(filter, done),
+                ResyncItem::Unsubscription(given_up) => self.end_subscription(given_up),
+                ResyncItem::Will(will) => self.ask_for_will(*will),
             }
         }
     }

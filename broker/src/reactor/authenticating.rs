@@ -7,19 +7,21 @@ use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::codec::{DecodeError, decode};
 use quorate_mqtt::packet::{Auth, Connect, Diagnostics, Packet};
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Opening, Outbox};
+use quorate_mqtt::session::{ConnectParams, Outbox};
 use quorate_mqtt::version::Version;
 
 use super::Reactor;
-use crate::authentication::{Approach, Password, PasswordJob, Step};
-use crate::connection::{Authenticating, ConnectionKey, ConnectionOutbox, Entrant, Phase, Stage};
-use crate::mailbox::Mail;
+use crate::authentication::{AuthDecision, Password, PasswordJob, Step};
+use crate::connection::{
+    Authenticating, ConnectionKey, ConnectionOutbox, PendingConnect, Phase, Stage,
+};
+use crate::mailbox::ReactorEvent;
 
 impl Reactor {
     pub(super) fn authenticate(
         &mut self,
         key: ConnectionKey,
-        opening: Opening,
+        opening: ConnectParams,
         connect: &Connect<'_>,
     ) {
         let Some(connection) = self.connection(key) else {
@@ -30,17 +32,17 @@ impl Reactor {
         };
         let is_certified = connection.is_certified();
         self.entrants += 1;
-        let entrant = Box::new(Entrant::new(opening, self.entrants, until));
+        let entrant = Box::new(PendingConnect::new(opening, self.entrants, until));
         match self.shared.doorkeeper.judge(connect, is_certified) {
-            Approach::ComesIn => self.claim(key, entrant),
-            Approach::MayNot(reason) => {
+            AuthDecision::ComesIn => self.claim(key, entrant),
+            AuthDecision::MayNot(reason) => {
                 tracing::debug!(%reason, "a client was refused");
                 self.refuse_unauthenticated(key, connect.version, reason);
             }
-            Approach::Password { name, password } => {
+            AuthDecision::Password { name, password } => {
                 self.become_checking(key, entrant, name, password);
             }
-            Approach::Method { name, first } => {
+            AuthDecision::Method { name, first } => {
                 let step = self
                     .shared
                     .doorkeeper
@@ -53,7 +55,7 @@ impl Reactor {
     fn become_checking(
         &mut self,
         key: ConnectionKey,
-        entrant: Box<Entrant>,
+        entrant: Box<PendingConnect>,
         name: &str,
         password: &[u8],
     ) {
@@ -64,7 +66,8 @@ impl Reactor {
             until: entrant.until,
             answer: Box::new(move |user| {
                 let connection = key;
-                shared.mailboxes[number.index()].put(Mail::PasswordChecked { connection, user });
+                shared.mailboxes[number.index()]
+                    .put(ReactorEvent::PasswordChecked { connection, user });
             }),
         };
         if self.shared.doorkeeper.check_password(job).is_err() {
@@ -127,7 +130,7 @@ impl Reactor {
         self.on_step(key, entrant, step);
     }
 
-    fn on_step(&mut self, key: ConnectionKey, mut entrant: Box<Entrant>, step: Step) {
+    fn on_step(&mut self, key: ConnectionKey, mut entrant: Box<PendingConnect>, step: Step) {
         match step {
             Step::Challenge { data, next } => {
                 if self.challenge(key, &entrant, &data) {
@@ -147,7 +150,7 @@ impl Reactor {
     }
 
     /// Says whether the client takes it; if not, it is refused.
-    fn challenge(&mut self, key: ConnectionKey, entrant: &Entrant, data: &[u8]) -> bool {
+    fn challenge(&mut self, key: ConnectionKey, entrant: &PendingConnect, data: &[u8]) -> bool {
         let challenge = Packet::Auth(Auth {
             reason: ReasonCode::ContinueAuthentication,
             method: entrant.opening.auth_method.as_deref(),
@@ -173,7 +176,12 @@ impl Reactor {
         true
     }
 
-    fn become_authenticating(&mut self, key: ConnectionKey, entrant: Box<Entrant>, stage: Stage) {
+    fn become_authenticating(
+        &mut self,
+        key: ConnectionKey,
+        entrant: Box<PendingConnect>,
+        stage: Stage,
+    ) {
         if let Some(connection) = self.connection(key) {
             let authenticating = Authenticating { entrant, stage };
             connection.phase = Phase::Authenticating(Box::new(authenticating));

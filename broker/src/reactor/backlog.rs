@@ -13,7 +13,7 @@ use quorate_mqtt::version::Version;
 
 use super::Reactor;
 use crate::connection::{Barriers, ConnectionKey};
-use crate::deadlines::Subject;
+use crate::deadlines::Timer;
 use crate::session_table::SessionKey;
 
 /// How long a backlog may outlive its client. Longer than a SUBACK takes while there is a quorum.
@@ -212,7 +212,7 @@ impl Reactor {
         sequencer.set_flushing(is_transient || self.is_fenced);
         sequencer.close();
         let deadline = self.now.plus_millis(CLOSE_TIMEOUT_MS);
-        self.deadlines.add(deadline, Subject::DeferredClose(key));
+        self.deadlines.add(deadline, Timer::DeferredClose(key));
         self.wake_backlog(key);
         true
     }

@@ -4,7 +4,7 @@ use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::Epoch;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Farewell, Input};
+use quorate_mqtt::session::{DisconnectReason, Input};
 
 use super::Reactor;
 use crate::banned::Banned;
@@ -57,7 +57,7 @@ impl Reactor {
             // The ban may have ended since, or never have begun.
             if banned.covers(client, user, address) && self.is_banned(key, client, user) {
                 // Only who wants to come in can be told that it is banned.
-                let farewell = Farewell::new(ReasonCode::AdministrativeAction);
+                let farewell = DisconnectReason::new(ReasonCode::AdministrativeAction);
                 let output = self.handle(session, Input::Disconnect(farewell));
                 self.on_output(session, output);
             }

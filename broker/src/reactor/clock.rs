@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_model::ids::Timestamp;
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 // The machine's, unless a simulator has its own.
 use tokio::time::Instant;
 
@@ -26,13 +26,13 @@ impl Clock {
         }
     }
 
-    pub(crate) fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> MonotonicTime {
         self.moment_of(Instant::now())
     }
 
-    pub(crate) fn moment_of(&self, at: Instant) -> Moment {
+    pub(crate) fn moment_of(&self, at: Instant) -> MonotonicTime {
         let millis = at.saturating_duration_since(self.started).as_millis();
-        Moment::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
+        MonotonicTime::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
     }
 
     /// The wall clock, for what outlives the process.

@@ -5,12 +5,12 @@
 //!     long ── handed out by time ── from now on as it comes
 //! ```
 
-use quorate_mqtt::message::Passing;
+use quorate_mqtt::message::MessageRef;
 
 use super::Reactor;
-use crate::deadlines::Subject;
+use crate::deadlines::Timer;
 use crate::kept_session::Reading;
-use crate::returning::Returning;
+use crate::returning::ResumeMerge;
 use crate::session_table::SessionKey;
 
 /// What comes later has to come after the rest.
@@ -28,9 +28,8 @@ impl Reactor {
         let is_near = |reading: &Reading| matches!(reading, Reading::Joining(_));
         if shards > 1 && kept.reading.iter().all(is_near) {
             let until = self.now.plus_millis(PATIENCE_MS);
-            kept.returning = Some(Box::new(Returning::new(shards, until)));
-            self.deadlines
-                .add(until, Subject::returning(session, number));
+            kept.returning = Some(Box::new(ResumeMerge::new(shards, until)));
+            self.deadlines.add(until, Timer::returning(session, number));
         }
     }
 
@@ -45,9 +44,7 @@ impl Reactor {
             // It may be at another node.
             let number = self.sessions.number(session);
             let again = self.now.plus_millis(PATIENCE_MS);
-            return self
-                .deadlines
-                .add(again, Subject::returning(session, number));
+            return self.deadlines.add(again, Timer::returning(session, number));
         }
         self.hand_out_returned(session);
     }
@@ -59,7 +56,7 @@ impl Reactor {
         };
         let mut messages = returning.take_messages().into_iter();
         while let Some(next) = messages.next() {
-            let message = Passing::of(&next.message);
+            let message = MessageRef::of(&next.message);
             if self.deliver_logged(&message, next.stamp, next.target) {
                 continue;
             }

@@ -5,20 +5,20 @@ use std::sync::atomic::Ordering;
 
 use quorate_model::ids::Epoch;
 use quorate_model::mutant::Mutant;
-use quorate_model::session::Entrance;
+use quorate_model::session::SessionGrant;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Farewell, Input, Opening, Outbox, Session};
+use quorate_mqtt::session::{ConnectParams, DisconnectReason, Input, Outbox, Session};
 use quorate_mqtt::version::Version;
 
 use super::announcing::claim_command;
 use super::{READ_BYTES, Reactor};
-use crate::connection::{ConnectionKey, ConnectionOutbox, Entrant, Phase};
-use crate::proposals::Purpose;
+use crate::connection::{ConnectionKey, ConnectionOutbox, PendingConnect, Phase};
+use crate::proposals::Continuation;
 use crate::session_table::SessionKey;
 
 /// What a CONNACK of version 5 takes that says nothing but why not.
@@ -30,7 +30,7 @@ struct Grant {
     /// The will of the client's last connection, wherever that was.
     inherited: Option<Will>,
     /// Present if the cluster keeps the session.
-    entrance: Option<Entrance>,
+    entrance: Option<SessionGrant>,
 }
 
 impl Grant {
@@ -73,7 +73,7 @@ impl Reactor {
             // Somewhere else it can be served; here nobody knows whose it is.
             return self.refuse_connect(key, connect.version, ReasonCode::ServerUnavailable);
         }
-        match Opening::negotiate(&terms, &shared.config.limits, fresh_id) {
+        match ConnectParams::negotiate(&terms, &shared.config.limits, fresh_id) {
             Ok(opening) if self.is_banned(key, &opening.client_id, None) => {
                 self.refuse_banned(key, connect.version);
             }
@@ -96,7 +96,7 @@ impl Reactor {
     }
 
     /// Asks the cluster for the client id. It is free, or held by a session of ours.
-    pub(super) fn claim(&mut self, key: ConnectionKey, mut entrant: Box<Entrant>) {
+    pub(super) fn claim(&mut self, key: ConnectionKey, mut entrant: Box<PendingConnect>) {
         if self.is_fenced {
             // Since it began to show who it is.
             let version = entrant.opening.terms.version;
@@ -170,7 +170,7 @@ impl Reactor {
 
     /// Whether the client takes a packet as large as the one that would let it in, which
     /// has to be the first that it gets.
-    fn takes_connack(&self, entrant: &Entrant) -> bool {
+    fn takes_connack(&self, entrant: &PendingConnect) -> bool {
         let opening = &entrant.opening;
         let limits = &self.shared.config.limits;
         let connack = opening.connack(false, entrant.last_data.as_deref(), limits);
@@ -180,7 +180,7 @@ impl Reactor {
     pub(super) fn claim_as(
         &mut self,
         key: ConnectionKey,
-        mut entrant: Box<Entrant>,
+        mut entrant: Box<PendingConnect>,
         expected: Option<Epoch>,
     ) {
         entrant.expected = expected;
@@ -202,7 +202,7 @@ impl Reactor {
             return;
         };
         connection.phase = Phase::Claiming(entrant);
-        let purpose = Purpose::Claim {
+        let purpose = Continuation::Claim {
             connection: key,
             takes_over: expected.is_some() && self.sessions.find(&client).is_none(),
             client,
@@ -267,7 +267,7 @@ impl Reactor {
         &mut self,
         key: ConnectionKey,
         client: ClientId,
-        entrant: Option<Box<Entrant>>,
+        entrant: Option<Box<PendingConnect>>,
         grant: Grant,
     ) {
         let Some(entrant) = entrant else {
@@ -306,14 +306,14 @@ impl Reactor {
     }
 
     /// Whether the cluster has left it to this node to know the session, and that has let it expire.
-    fn is_gone_meanwhile(&self, entrant: &Entrant, grant: &Grant) -> bool {
+    fn is_gone_meanwhile(&self, entrant: &PendingConnect, grant: &Grant) -> bool {
         let before = grant.entrance.as_ref().and_then(|entrance| entrance.before);
         let is_here = self.sessions.find(&entrant.opening.client_id).is_some();
         entrant.is_known && before.is_some() && !is_here
     }
 
     /// Whether a later connection of the same client is in already.
-    fn is_overtaken(&self, entrant: &Entrant) -> bool {
+    fn is_overtaken(&self, entrant: &PendingConnect) -> bool {
         let present = self.sessions.find(&entrant.opening.client_id);
         let has_later_connection = present.is_some_and(|session| {
             let entry = &self.sessions[session];
@@ -343,7 +343,7 @@ impl Reactor {
             Some(_) => {}
             // One that has just begun would be there for a client that knows of another one.
             None if grant.has_session() => self.give_back(client, epoch),
-            None => self.ask(Command::Release { client, epoch }, Purpose::Nothing),
+            None => self.ask(Command::Release { client, epoch }, Continuation::Nothing),
         }
         if let Some(will) = &grant.inherited {
             self.publish_inherited(will);
@@ -368,7 +368,7 @@ impl Reactor {
         }
     }
 
-    pub(super) fn take_entrant(&mut self, key: ConnectionKey) -> Option<Box<Entrant>> {
+    pub(super) fn take_entrant(&mut self, key: ConnectionKey) -> Option<Box<PendingConnect>> {
         let connection = self.connection(key)?;
         let phase = &mut connection.phase;
         match std::mem::replace(phase, Phase::UNDECIDED) {
@@ -381,24 +381,24 @@ impl Reactor {
     }
 
     /// Whether there is a session under that id that the client may not have.
-    fn is_of_another(&self, entrant: &Entrant) -> bool {
+    fn is_of_another(&self, entrant: &PendingConnect) -> bool {
         let present = self.sessions.find(&entrant.opening.client_id);
         present.is_some_and(|session| self.sessions[session].user != entrant.user)
     }
 
-    fn refuse_another(&mut self, key: ConnectionKey, entrant: &Entrant) {
+    fn refuse_another(&mut self, key: ConnectionKey, entrant: &PendingConnect) {
         tracing::debug!("a client was refused: its id is of another user's session");
         let version = entrant.opening.terms.version;
         self.refuse_connect(key, version, ReasonCode::NotAuthorized);
     }
 
-    fn let_in(&mut self, key: ConnectionKey, entrant: Entrant, grant: Grant) {
+    fn let_in(&mut self, key: ConnectionKey, entrant: PendingConnect, grant: Grant) {
         let Grant {
             epoch,
             inherited,
             entrance,
         } = grant;
-        let Entrant {
+        let PendingConnect {
             opening,
             number: entrant,
             user,
@@ -470,12 +470,12 @@ impl Reactor {
     }
 
     /// Ends the connection that the client had, and the session if it wants a new one.
-    fn take_over(&mut self, opening: &Opening) -> Option<SessionKey> {
+    fn take_over(&mut self, opening: &ConnectParams) -> Option<SessionKey> {
         let session = self.sessions.find(&opening.client_id)?;
         // With the claim its will has come to the new connection.
         self.sessions[session].has_kept_will = false;
         if self.sessions[session].connection.is_some() {
-            let farewell = Farewell::new(ReasonCode::SessionTakenOver);
+            let farewell = DisconnectReason::new(ReasonCode::SessionTakenOver);
             let output = self.handle(session, Input::Disconnect(farewell));
             self.on_output(session, output);
         }

@@ -7,13 +7,13 @@ use quorate_mqtt::session::{Accepted, Input};
 use tokio::sync::mpsc;
 
 use super::Reactor;
-use super::announcing::Announcement;
-use crate::proposals::{Answer, Publisher, Purpose};
+use super::announcing::ResyncItem;
+use crate::proposals::{Continuation, ProposalResult, Publisher};
 
 impl Reactor {
-    pub(super) fn on_decided(&mut self, answers: Vec<Answer>) {
+    pub(super) fn on_decided(&mut self, answers: Vec<ProposalResult>) {
         for answer in answers {
-            let Answer {
+            let ProposalResult {
                 purpose,
                 reply,
                 revision,
@@ -26,21 +26,21 @@ impl Reactor {
         self.tell_latecomers();
     }
 
-    fn on_reply(&mut self, purpose: Purpose, reply: Reply, revision: Revision) {
+    fn on_reply(&mut self, purpose: Continuation, reply: Reply, revision: Revision) {
         match purpose {
-            Purpose::Nothing => {}
-            Purpose::Claim {
+            Continuation::Nothing => {}
+            Continuation::Claim {
                 connection, client, ..
             } => self.on_claimed(connection, client, reply),
-            Purpose::Reclaim {
+            Continuation::Reclaim {
                 session,
                 number,
                 had_kept_will,
                 was_lost,
                 done,
             } => self.on_reclaimed((session, number), had_kept_will, was_lost, done, reply),
-            Purpose::Will(will) => self.on_will_answer(will, Some(reply)),
-            Purpose::Announced {
+            Continuation::Will(will) => self.on_will_answer(will, Some(reply)),
+            Continuation::Announced {
                 filter,
                 done: _done,
             } => {
@@ -48,30 +48,30 @@ impl Reactor {
                 if matches!(reply, Reply::Rejected(_)) {
                     // There is no room for it. Nobody waits until there is.
                     let (nobody, _) = mpsc::channel(1);
-                    self.announce_later(Announcement::Route(filter, nobody));
+                    self.announce_later(ResyncItem::Route(filter, nobody));
                 }
             }
-            Purpose::Route { subscribe, filter } => {
+            Continuation::Route { subscribe, filter } => {
                 let granted = !matches!(reply, Reply::Rejected(_));
                 self.on_route_decided(subscribe, filter, granted);
             }
-            Purpose::Subscription {
+            Continuation::Subscription {
                 subscribe, filter, ..
             } => {
                 let granted = !matches!(reply, Reply::Rejected(_));
                 self.on_subscription_decided(subscribe, filter, granted.then_some(revision));
             }
-            Purpose::Unsubscription(given_up) => match reply {
+            Continuation::Unsubscription(given_up) => match reply {
                 // The session is claimed anew, or gone.
-                Reply::Rejected(_) => self.announce_later(Announcement::Unsubscription(given_up)),
+                Reply::Rejected(_) => self.announce_later(ResyncItem::Unsubscription(given_up)),
                 _ => self.on_unsubscribed(given_up.unsubscribe),
             },
-            Purpose::Noted {
+            Continuation::Noted {
                 session,
                 number,
                 note,
             } => self.on_noted(session, number, note, Some(&reply)),
-            Purpose::Retain {
+            Continuation::Retain {
                 to_log,
                 publisher,
                 told,
@@ -92,36 +92,38 @@ impl Reactor {
 
     /// This life of the node is over for the cluster: what it had of it is void, and what it
     /// still has is announced in the next one.
-    pub(super) fn on_no_reply(&mut self, purpose: Purpose) {
+    pub(super) fn on_no_reply(&mut self, purpose: Continuation) {
         match purpose {
-            Purpose::Nothing => {}
-            Purpose::Claim { connection, .. } => self.on_claim_lost(connection),
-            Purpose::Reclaim {
+            Continuation::Nothing => {}
+            Continuation::Claim { connection, .. } => self.on_claim_lost(connection),
+            Continuation::Reclaim {
                 session,
                 number,
                 done,
                 ..
-            } => self.announce_later(Announcement::Client(session, number, done)),
-            Purpose::Will(will) => self.on_will_answer(will, None),
-            Purpose::Announced { filter, done } => {
+            } => self.announce_later(ResyncItem::Client(session, number, done)),
+            Continuation::Will(will) => self.on_will_answer(will, None),
+            Continuation::Announced { filter, done } => {
                 self.shared.proposals.route_is_settled(&filter);
-                self.announce_later(Announcement::Route(filter, done));
+                self.announce_later(ResyncItem::Route(filter, done));
             }
-            Purpose::Route { subscribe, filter } => self.on_route_decided(subscribe, filter, false),
-            Purpose::Subscription {
+            Continuation::Route { subscribe, filter } => {
+                self.on_route_decided(subscribe, filter, false)
+            }
+            Continuation::Subscription {
                 subscribe, filter, ..
             } => {
                 self.on_subscription_decided(subscribe, filter, None);
             }
-            Purpose::Unsubscription(given_up) => {
-                self.announce_later(Announcement::Unsubscription(given_up));
+            Continuation::Unsubscription(given_up) => {
+                self.announce_later(ResyncItem::Unsubscription(given_up));
             }
-            Purpose::Noted {
+            Continuation::Noted {
                 session,
                 number,
                 note,
             } => self.on_noted(session, number, note, None),
-            Purpose::Retain {
+            Continuation::Retain {
                 to_log, publisher, ..
             } => {
                 if let Some(turn) = to_log {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_mqtt::message::Message;
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Farewell, Input};
+use quorate_mqtt::session::{DisconnectReason, Input};
 
 use super::{Phase, Reactor};
 use crate::connection::{Connection, ConnectionKey};
-use crate::deadlines::Subject;
+use crate::deadlines::Timer;
 use crate::proposals::release_cost;
 use crate::session_table::SessionKey;
 
@@ -47,7 +47,7 @@ impl Reactor {
         sequencer.clear(&mut self.backlog_budget);
         if has_last_words {
             self.mark_dirty(key);
-            self.deadlines.add(until, Subject::Connection(key));
+            self.deadlines.add(until, Timer::Connection(key));
         } else {
             // There are none: the client had them, or speaks version 3.
             self.drop_connection(key);
@@ -71,7 +71,7 @@ impl Reactor {
             connection.is_half_closed = true;
             self.ready.push(key);
             let deadline = self.now.plus_millis(FAILED_SOCKET_GRACE_MS);
-            self.deadlines.add(deadline, Subject::FailedSocket(key));
+            self.deadlines.add(deadline, Timer::FailedSocket(key));
         }
         self.unblock_failed_socket(key);
     }
@@ -156,7 +156,7 @@ impl Reactor {
         let entry = &mut self.sessions[session];
         if let Some(at) = entry.arm(self.now) {
             let number = entry.session.number();
-            self.deadlines.add(at, Subject::session(session, number));
+            self.deadlines.add(at, Timer::session(session, number));
         }
     }
 
@@ -164,31 +164,31 @@ impl Reactor {
         while let Some(subjects) = self.deadlines.take_expired(self.now) {
             for subject in subjects {
                 match subject {
-                    Subject::Connection(key) => self.on_connection_deadline(key),
-                    Subject::Unannounced => self.on_unannounced_deadline(),
-                    Subject::Served(key) => self.claim_at_last(key),
-                    Subject::Progress => self.on_progress_deadline(),
-                    Subject::Laggards => self.note_laggards(),
-                    Subject::Groups => self.on_groups_deadline(),
-                    Subject::Paced(key) => self.on_pace(key),
-                    Subject::DeferredClose(key) => self.flush_backlog(key),
-                    Subject::FailedSocket(key) => self.lose(key),
-                    Subject::Listener(listener) => {
+                    Timer::Connection(key) => self.on_connection_deadline(key),
+                    Timer::Unannounced => self.on_unannounced_deadline(),
+                    Timer::Served(key) => self.claim_at_last(key),
+                    Timer::Progress => self.on_progress_deadline(),
+                    Timer::Laggards => self.note_laggards(),
+                    Timer::Groups => self.on_groups_deadline(),
+                    Timer::Paced(key) => self.on_pace(key),
+                    Timer::DeferredClose(key) => self.flush_backlog(key),
+                    Timer::FailedSocket(key) => self.lose(key),
+                    Timer::Listener(listener) => {
                         self.on_listener_deadline(usize::from(listener));
                     }
-                    Subject::Returning(key, _) => {
+                    Timer::Returning(key, _) => {
                         let entry = self.sessions.get(key);
                         let number = entry.map(|entry| entry.session.number());
-                        if number.is_some_and(|it| subject == Subject::returning(key, it)) {
+                        if number.is_some_and(|it| subject == Timer::returning(key, it)) {
                             self.on_returning_deadline(key);
                         }
                     }
-                    Subject::Session(key, _) => {
+                    Timer::Session(key, _) => {
                         let Some(entry) = self.sessions.get_mut(key) else {
                             continue;
                         };
-                        if subject == Subject::session(key, entry.session.number()) {
-                            entry.armed = Moment::NEVER;
+                        if subject == Timer::session(key, entry.session.number()) {
+                            entry.armed = MonotonicTime::NEVER;
                             self.tick(key);
                         }
                     }
@@ -244,9 +244,9 @@ impl Reactor {
     /// Ends all connections of clients that are in.
     pub(super) fn send_all_away(&mut self, reason: ReasonCode) {
         let shared = Arc::clone(&self.shared);
-        let farewell = Farewell {
+        let farewell = DisconnectReason {
             server_reference: shared.config.server_reference.as_deref(),
-            ..Farewell::new(reason)
+            ..DisconnectReason::new(reason)
         };
         for session in self.sessions.keys() {
             if let Some(key) = self.sessions.get(session).and_then(|it| it.connection) {

@@ -7,27 +7,27 @@ use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will;
 use quorate_model::session::{
-    Entrance, LEAVE_MS, SessionWish, Subscription, SubscriptionTerms, SubscriptionWish,
+    LEAVE_MS, SessionGrant, SessionRequest, Subscription, SubscriptionParams, SubscriptionRequest,
 };
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Farewell, Input, Opening};
+use quorate_mqtt::session::{ConnectParams, DisconnectReason, Input};
 use tokio::sync::mpsc;
 
 use super::Reactor;
-use crate::connection::{ConnectionKey, Entrant, Phase};
-use crate::deadlines::Subject;
-use crate::kept_session::{KeptSession, received, taken};
-use crate::proposals::Purpose;
+use crate::connection::{ConnectionKey, PendingConnect, Phase};
+use crate::deadlines::Timer;
+use crate::kept_session::{PersistentSession, received, taken};
+use crate::proposals::Continuation;
 use crate::routing::Subscriber;
 use crate::session_table::SessionKey;
 
 impl Reactor {
     /// Whether the cluster is to keep the session, or may have one.
-    pub(super) fn is_to_be_kept(&self, entrant: &Entrant) -> bool {
+    pub(super) fn is_to_be_kept(&self, entrant: &PendingConnect) -> bool {
         let opening = &entrant.opening;
         let may_last = opening.session_expiry_s > 0 || !opening.clean_start;
         (may_last || entrant.is_named) && self.shared.log.open(&*self.shared.control).is_some()
@@ -48,8 +48,8 @@ impl Reactor {
     pub(super) fn wait_for_log(
         &mut self,
         key: ConnectionKey,
-        entrant: Box<Entrant>,
-    ) -> Option<Box<Entrant>> {
+        entrant: Box<PendingConnect>,
+    ) -> Option<Box<PendingConnect>> {
         self.open_log();
         self.shared.log.use_it();
         self.shared.begin_to_read();
@@ -76,14 +76,14 @@ impl Reactor {
     /// Claims the client with its session. Not before it is known where the message log ends.
     pub(super) fn claim_session_command(
         &self,
-        entrant: &Entrant,
+        entrant: &PendingConnect,
         expected: Option<Epoch>,
     ) -> Command {
         let opening = &entrant.opening;
         let will = opening.will.as_ref();
         Command::ClaimSession {
             client: opening.client_id.clone(),
-            wish: SessionWish {
+            wish: SessionRequest {
                 expected,
                 is_clean: opening.clean_start,
                 expiry_s: opening.session_expiry_s,
@@ -97,13 +97,13 @@ impl Reactor {
     }
 
     /// Another node serves the client, and was told to leave its session in order.
-    pub(super) fn claim_soon(&mut self, key: ConnectionKey, entrant: Box<Entrant>) {
+    pub(super) fn claim_soon(&mut self, key: ConnectionKey, entrant: Box<PendingConnect>) {
         let client = entrant.opening.client_id.clone();
         if let Some(connection) = self.connection(key) {
             connection.phase = Phase::Claiming(entrant);
             self.log.served_elsewhere.push((client, key));
             let at = self.now.plus_millis(LEAVE_MS);
-            self.deadlines.add(at, Subject::Served(key));
+            self.deadlines.add(at, Timer::Served(key));
         }
     }
 
@@ -136,14 +136,14 @@ impl Reactor {
             && self.sessions[session].epoch <= epoch
             && self.sessions[session].connection.is_some()
         {
-            let farewell = Farewell::new(ReasonCode::SessionTakenOver);
+            let farewell = DisconnectReason::new(ReasonCode::SessionTakenOver);
             let output = self.handle(session, Input::Disconnect(farewell));
             self.on_output(session, output);
         }
     }
 
     /// Whether this node has the session as it was under that epoch, for a client that comes back.
-    pub(super) fn has_kept(&self, opening: &Opening, epoch: Option<Epoch>) -> bool {
+    pub(super) fn has_kept(&self, opening: &ConnectParams, epoch: Option<Epoch>) -> bool {
         let session = self.sessions.find(&opening.client_id);
         session.is_some_and(|session| {
             let entry = &self.sessions[session];
@@ -162,7 +162,7 @@ impl Reactor {
         let entry = &self.sessions[session];
         Command::ClaimSession {
             client: entry.session.client_id().clone(),
-            wish: SessionWish {
+            wish: SessionRequest {
                 expected,
                 is_clean: false,
                 expiry_s: entry.session.session_expiry_s(),
@@ -177,7 +177,7 @@ impl Reactor {
 
     /// A session that this node has is of no use if another node has served it since. Ends it
     /// without a word to the cluster.
-    pub(super) fn end_outdated(&mut self, client: &ClientId, entrance: &Entrance) {
+    pub(super) fn end_outdated(&mut self, client: &ClientId, entrance: &SessionGrant) {
         let Some(session) = self.sessions.find(client) else {
             return;
         };
@@ -205,13 +205,13 @@ impl Reactor {
     }
 
     /// With the claim, this node has got the routes of the session.
-    pub(super) fn drop_unused_routes(&self, entrance: &Entrance) {
+    pub(super) fn drop_unused_routes(&self, entrance: &SessionGrant) {
         let unlogged = entrance.subscriptions.iter().filter(|it| !it.is_logged());
         for Subscription { filter, .. } in unlogged {
             let router = self.shared.router_mut();
             if !router.has(filter) {
                 let filter = filter.clone();
-                self.ask(Command::RemoveRoute { filter }, Purpose::Nothing);
+                self.ask(Command::RemoveRoute { filter }, Continuation::Nothing);
             }
             drop(router);
         }
@@ -224,11 +224,11 @@ impl Reactor {
             epoch,
             expiry_s: None,
         };
-        self.ask(leave, Purpose::Nothing);
+        self.ask(leave, Continuation::Nothing);
     }
 
     /// The session goes on from where the cluster knows it to be.
-    pub(super) fn go_on_here(&mut self, session: SessionKey, entrance: Entrance) {
+    pub(super) fn go_on_here(&mut self, session: SessionKey, entrance: SessionGrant) {
         let shards = self.shared.log.shards().len();
         let entry = &mut self.sessions[session];
         if entry.kept.is_some() {
@@ -238,7 +238,7 @@ impl Reactor {
         let received = received(&progress.positions, shards as u8);
         let taken: Vec<PacketId> = taken(&progress).collect();
         entry.session.keep(&received, &taken);
-        let kept = KeptSession::new(entrance.session, progress, entrance.seen, shards);
+        let kept = PersistentSession::new(entrance.session, progress, entrance.seen, shards);
         entry.kept = Some(Box::new(kept));
         self.log.cancel_catch_up(session);
         for subscription in entrance.subscriptions {
@@ -270,7 +270,7 @@ impl Reactor {
         if done.is_first {
             // Nobody waits for it.
             let (nobody, _) = mpsc::channel(1);
-            let purpose = Purpose::Announced {
+            let purpose = Continuation::Announced {
                 filter: filter.clone(),
                 done: nobody,
             };
@@ -282,7 +282,12 @@ impl Reactor {
     }
 
     /// Says something of a session that the cluster keeps, in the name of whoever serves it.
-    pub(super) fn ask_of_kept(&mut self, session: SessionKey, command: Command, purpose: Purpose) {
+    pub(super) fn ask_of_kept(
+        &mut self,
+        session: SessionKey,
+        command: Command,
+        purpose: Continuation,
+    ) {
         let entry = &mut self.sessions[session];
         match &mut entry.kept {
             Some(kept) if entry.is_reclaimed => kept.postponed.push((command, purpose)),
@@ -321,12 +326,12 @@ impl Reactor {
         let was_logged = subscriber.is_logged() && options.qos == QoS::AtMostOnce;
         Command::Subscribe {
             client: entry.session.client_id().clone(),
-            wish: SubscriptionWish {
+            wish: SubscriptionRequest {
                 epoch: entry.epoch,
                 subscription: Subscription {
                     filter,
                     since: Subscriber::LIVE,
-                    terms: SubscriptionTerms {
+                    terms: SubscriptionParams {
                         qos: options.qos,
                         no_local: options.no_local,
                         retain_as_published: options.retain_as_published,

@@ -9,20 +9,20 @@ use quorate_model::message_log::FullDisk;
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::QoS;
 use quorate_model::routing::affinity::RoutingKey;
-use quorate_model::stable_hash::ClientMark;
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::MatchCache;
 use quorate_model::topic::name::TopicName;
-use quorate_mqtt::message::Passing;
+use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::GroupNumber;
 
 use super::Reactor;
 use crate::arrivals::mark_of;
 use crate::config::SharedStrategy;
 use crate::connection::ConnectionKey;
-use crate::neighbours::{BatchWriter, Load, Orphans, Outstanding};
-use crate::proposals::Told;
+use crate::neighbours::{BatchWriter, Load, PendingAckId, UnackedBatch};
+use crate::proposals::ForwardedTo;
 use crate::routing::Router;
 use crate::session_table::SessionKey;
 use crate::shared::Shared;
@@ -52,7 +52,7 @@ pub(super) struct Forwarding {
     /// How often a node was chosen for a group.
     choices: u64,
     /// What the cluster has decided to retain in this turn, by topic.
-    retained: BTreeMap<TopicName, Told>,
+    retained: BTreeMap<TopicName, ForwardedTo>,
 }
 
 /// Who wants a topic.
@@ -90,7 +90,7 @@ pub(super) struct Found {
 struct Gathered {
     node: NodeId,
     batch: BatchWriter,
-    waiting: Vec<Outstanding>,
+    waiting: Vec<PendingAckId>,
 }
 
 /// What a node for a group is chosen by.
@@ -98,7 +98,7 @@ struct Gathered {
 struct Choice<'a> {
     strategy: SharedStrategy,
     topic: &'a str,
-    publisher: Option<ClientMark>,
+    publisher: Option<ClientHash>,
 }
 
 impl Found {
@@ -140,7 +140,7 @@ impl Forwarding {
     }
 
     /// A message is retained. Of several with one topic the last one counts.
-    pub(super) fn note_retained(&mut self, told: Told) {
+    pub(super) fn note_retained(&mut self, told: ForwardedTo) {
         self.retained.insert(told.topic.clone(), told);
     }
 
@@ -160,20 +160,20 @@ impl Forwarding {
         self.found.clear();
     }
 
-    pub(super) fn take_retained(&mut self) -> BTreeMap<TopicName, Told> {
+    pub(super) fn take_retained(&mut self) -> BTreeMap<TopicName, ForwardedTo> {
         std::mem::take(&mut self.retained)
     }
 
     /// Leaves of the nodes that were found last those that have not been told, and says
     /// whether there are any. A group has had its one copy.
-    pub(super) fn leave_latecomers(&mut self, told: &Told) -> bool {
+    pub(super) fn leave_latecomers(&mut self, told: &ForwardedTo) -> bool {
         let nodes = &mut self.found.nodes;
         nodes.retain(|(node, groups)| !told.nodes.contains(node) && groups.is_empty());
         !nodes.is_empty()
     }
 
     /// For a message that is to be retained: who gets it now.
-    pub(super) fn told(&self, command: &Command) -> Option<Box<Told>> {
+    pub(super) fn told(&self, command: &Command) -> Option<Box<ForwardedTo>> {
         let (topic, mark) = match command {
             Command::Retain { topic, message, .. } => (topic, Some(mark_of(&message.payload))),
             Command::ClearRetained { topic } => (topic, None),
@@ -181,7 +181,7 @@ impl Forwarding {
         };
         let nodes = self.found.nodes.iter().map(|(node, _)| *node);
         self.is_among.then(|| {
-            Box::new(Told {
+            Box::new(ForwardedTo {
                 topic: topic.clone(),
                 mark,
                 nodes: nodes.collect(),
@@ -196,7 +196,7 @@ impl Forwarding {
         shared: &Shared,
         router: &Router,
         (topic, qos): (&str, QoS),
-        publisher: Option<ClientMark>,
+        publisher: Option<ClientHash>,
     ) {
         let Self {
             cache,
@@ -335,8 +335,8 @@ impl Reactor {
     /// each has it.
     pub(super) fn forward(
         &mut self,
-        message: &Passing<'_>,
-        waiting: Option<Outstanding>,
+        message: &MessageRef<'_>,
+        waiting: Option<PendingAckId>,
         publisher: Option<SessionKey>,
     ) {
         let nodes = std::mem::take(&mut self.forwarding.found.nodes);
@@ -372,7 +372,7 @@ impl Reactor {
     pub(super) fn gather(
         &mut self,
         node: NodeId,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         groups: &[TopicFilter],
         hops: u8,
     ) {
@@ -395,7 +395,7 @@ impl Reactor {
     }
 
     /// They wait until the node has all that was gathered for it.
-    pub(super) fn await_acceptance(&mut self, node: NodeId, waiting: &[Outstanding]) {
+    pub(super) fn await_acceptance(&mut self, node: NodeId, waiting: &[PendingAckId]) {
         self.gathered_for(node).waiting.extend(waiting);
     }
 
@@ -423,7 +423,7 @@ impl Reactor {
             } = gathered;
             let sent = match self.shared.neighbours.line(node) {
                 Some(line) => line.send(self.number, batch, waiting),
-                None => Err(Orphans::new(batch, waiting)),
+                None => Err(UnackedBatch::new(batch, waiting)),
             };
             match sent {
                 Ok(Load::Light) => {}

@@ -2,10 +2,10 @@
 
 use std::mem;
 
-use quorate_mqtt::message::Passing;
+use quorate_mqtt::message::MessageRef;
 
 use super::Reactor;
-use crate::mailbox::{Addressee, Parcel};
+use crate::mailbox::{Dispatch, Recipient};
 use crate::seat::ReactorNumber;
 
 /// What is gathered goes at the end of the turn, or when it is so much.
@@ -14,7 +14,7 @@ const LARGE_BYTES: usize = 256 * 1024;
 /// What a turn has for the others.
 pub(super) struct Outgoing {
     /// By reactor, with what they weigh.
-    parcels: Vec<(Vec<Parcel>, usize)>,
+    parcels: Vec<(Vec<Dispatch>, usize)>,
     is_empty: bool,
     /// Somebody's mailbox is full: nothing is read until he says that it is not.
     pub(super) is_crowded: bool,
@@ -34,14 +34,14 @@ impl Reactor {
     pub(super) fn send_parcel(
         &mut self,
         reactor: ReactorNumber,
-        message: &Passing<'_>,
-        to: Addressee,
+        message: &MessageRef<'_>,
+        to: Recipient,
     ) {
         let message = message.keep();
         let (parcels, bytes) = &mut self.outgoing.parcels[reactor.index()];
         *bytes += message.weight();
         let is_large = *bytes >= LARGE_BYTES;
-        parcels.push(Parcel { message, to });
+        parcels.push(Dispatch { message, to });
         self.outgoing.is_empty = false;
         if is_large {
             self.hand_over_to(reactor);

@@ -1,7 +1,7 @@
 //! How much is held of packets that have not come to their end.
 
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Farewell, Input};
+use quorate_mqtt::session::{DisconnectReason, Input};
 
 use super::Reactor;
 use super::reading::SMALL_REMAINDER;
@@ -34,7 +34,7 @@ impl Reactor {
         while let Some(place) = self.unfinished_clients.largest_above_limit() {
             let largest = self.let_go(place, "packets that have not come to their end");
             if let Some(session) = self.connections[place].session() {
-                let farewell = Farewell::new(ReasonCode::QuotaExceeded);
+                let farewell = DisconnectReason::new(ReasonCode::QuotaExceeded);
                 let output = self.handle(session, Input::Disconnect(farewell));
                 self.on_output(session, output);
             }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use quorate_model::retained::QoS;
 use quorate_model::topic::name::TopicName;
-use quorate_mqtt::message::{Passing, Traits};
+use quorate_mqtt::message::{MessageMeta, MessageRef};
 
 use super::Reactor;
 use crate::arrivals::mark_of;
-use crate::proposals::Told;
+use crate::proposals::ForwardedTo;
 
 impl Reactor {
     /// Messages are retained now. Nodes whose clients have subscribed since one was published
@@ -22,7 +22,7 @@ impl Reactor {
         }
     }
 
-    fn tell_latecomers_of(&mut self, name: &TopicName, told: &Told) {
+    fn tell_latecomers_of(&mut self, name: &TopicName, told: &ForwardedTo) {
         let shared = Arc::clone(&self.shared);
         let topic = name.as_str();
         let mut retained = None;
@@ -42,7 +42,7 @@ impl Reactor {
         if !self.forwarding.leave_latecomers(told) {
             return;
         }
-        let traits = Traits {
+        let traits = MessageMeta {
             qos,
             retain: true,
             expires: self.moment_of(expires),
@@ -51,7 +51,7 @@ impl Reactor {
         let (properties, payload) = message
             .as_ref()
             .map_or((&[][..], &[][..]), |it| (&it.properties, &it.payload));
-        let passing = Passing::new(traits, topic, properties, payload);
+        let passing = MessageRef::new(traits, topic, properties, payload);
         self.forward(&passing, None, None);
     }
 }

@@ -5,7 +5,7 @@ use std::io::Read;
 use super::Reactor;
 use super::reading::is_transient;
 use crate::connection::{ConnectionKey, Layers, Phase, Written};
-use crate::deadlines::Subject;
+use crate::deadlines::Timer;
 
 impl Reactor {
     pub(super) fn read_layered(&mut self, key: ConnectionKey, buffer: &mut [u8]) {
@@ -120,7 +120,7 @@ impl Reactor {
             return;
         }
         if let Some(until) = wait {
-            self.deadlines.add(until, Subject::Paced(key));
+            self.deadlines.add(until, Timer::Paced(key));
         }
     }
 

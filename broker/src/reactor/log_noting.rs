@@ -2,18 +2,18 @@
 //! another node.
 
 use quorate_model::mutant::Mutant;
-use quorate_model::session::{Position, Progress};
+use quorate_model::session::{Cursor, SessionCheckpoint};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Input, LogPlace, Ticket};
+use quorate_mqtt::session::{AckToken, Input, LogPosition};
 
 use super::Reactor;
-use crate::deadlines::Subject;
-use crate::kept_session::{KeptSession, Reading, Release};
-use crate::proposals::Purpose;
+use crate::deadlines::Timer;
+use crate::kept_session::{PersistentSession, Reading, Release};
+use crate::proposals::Continuation;
 use crate::session_table::SessionKey;
 
 /// What a session has had since it was last told, it gets again if this node dies.
@@ -38,7 +38,7 @@ impl Reactor {
     fn arm_notes(&mut self) {
         if !std::mem::replace(&mut self.log.is_armed, true) {
             let at = self.now.plus_millis(NOTE_MS);
-            self.deadlines.add(at, Subject::Progress);
+            self.deadlines.add(at, Timer::Progress);
         }
     }
 
@@ -75,13 +75,13 @@ impl Reactor {
     /// Also of those that get nothing, now and then.
     pub(super) fn note_laggards(&mut self) {
         let at = self.now.plus_millis(LAGGARDS_MS);
-        self.deadlines.add(at, Subject::Laggards);
+        self.deadlines.add(at, Timer::Laggards);
         for session in self.sessions.keys() {
             let Some(kept) = &self.sessions[session].kept else {
                 continue;
             };
             let ends = kept.ends(&self.log.reach);
-            let is_far_behind = |told: &Position| {
+            let is_far_behind = |told: &Cursor| {
                 let end = ends[usize::from(told.shard)];
                 end.get().saturating_sub(told.next.get()) > FAR_BEHIND
             };
@@ -114,7 +114,7 @@ impl Reactor {
         let mut reached = positions.iter().zip(&ends);
         let is_open = reached.any(|(position, end)| position.next < *end);
         let taken = entry.session.taken();
-        let progress = Progress {
+        let progress = SessionCheckpoint {
             positions,
             taken: taken.into_iter().map(PacketId::get).collect(),
         };
@@ -126,7 +126,7 @@ impl Reactor {
                 epoch,
                 progress,
             };
-            let purpose = Purpose::Noted {
+            let purpose = Continuation::Noted {
                 session,
                 number,
                 note,
@@ -167,8 +167,9 @@ impl Reactor {
 
     /// A client is done with a message of QoS 2. Before it may use the id again, the cluster has to
     /// know, if it knows the message: the client could do so by way of another node.
-    pub(super) fn on_release(&mut self, session: SessionKey, ticket: Ticket, reason: ReasonCode) {
-        let is_told = |kept: &KeptSession| kept.told.taken.contains(&ticket.packet_id().get());
+    pub(super) fn on_release(&mut self, session: SessionKey, ticket: AckToken, reason: ReasonCode) {
+        let is_told =
+            |kept: &PersistentSession| kept.told.taken.contains(&ticket.packet_id().get());
         if !self.sessions[session].kept.as_deref().is_some_and(is_told) {
             return self.release_in_log(session, ticket, reason);
         }
@@ -183,7 +184,7 @@ impl Reactor {
     }
 
     /// Its client has gone. What it has not got stays in the log, from these messages on.
-    pub(super) fn leave_log(&mut self, session: SessionKey, deferred: &[LogPlace]) {
+    pub(super) fn leave_log(&mut self, session: SessionKey, deferred: &[LogPosition]) {
         let entry = &mut self.sessions[session];
         let Some(kept) = &mut entry.kept else {
             return;
@@ -223,7 +224,7 @@ impl Reactor {
             epoch: entry.epoch,
             expiry_s: Some(entry.session.session_expiry_s()),
         };
-        self.ask_of_kept(session, leave, Purpose::Nothing);
+        self.ask_of_kept(session, leave, Continuation::Nothing);
     }
 
     /// The cluster takes the client for connected, since its session was claimed again.

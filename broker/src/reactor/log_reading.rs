@@ -8,19 +8,19 @@
 
 use std::sync::Arc;
 
-use quorate_model::ids::{MessageNumber, Timestamp};
-use quorate_model::message_log::{Found, Portion};
+use quorate_model::ids::{Offset, Timestamp};
+use quorate_model::message_log::{FetchedMessage, MessageBatch};
 use quorate_model::session::client_id::ClientId;
-use quorate_mqtt::message::{Passing, SessionNumber, Traits};
+use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::packet_id::PacketId;
-use quorate_mqtt::session::{Delivered, LogPlace};
+use quorate_mqtt::session::{DeliveryOutcome, LogPosition};
 
 use super::Reactor;
 use super::log_writing::LogQueue;
 use crate::connection::ConnectionKey;
 use crate::kept_session::Reading;
-use crate::mailbox::Mail;
-use crate::message_log::{CatchUpQueue, Content, Cursor, Echoes, Round};
+use crate::mailbox::ReactorEvent;
+use crate::message_log::{CatchUpCursor, CatchUpQueue, Echoes, Record, TailBatch};
 use crate::routing::{LogOrigin, Routed, Target};
 use crate::session_table::SessionKey;
 
@@ -29,9 +29,9 @@ const MAX_CATCH_UP_DELIVERIES: usize = 32_768;
 
 /// What a reactor has to do with the message log.
 #[derive(Debug, Default)]
-pub(super) struct LogDesk {
+pub(super) struct LogReader {
     /// All before that message has been handed out to those that read along, by shard.
-    pub(super) reach: Vec<MessageNumber>,
+    pub(super) reach: Vec<Offset>,
     /// Who is to read along.
     joining: Vec<Vec<(SessionKey, SessionNumber)>>,
     /// Sessions that lag behind the tail, by shard.
@@ -50,14 +50,14 @@ pub(super) struct LogDesk {
     /// Clients that cannot come in before it is known where the log ends.
     pub(super) unplaced: Vec<ConnectionKey>,
     /// What was read while this node may have been given up: its clients' sessions may be elsewhere.
-    pub(super) withheld: Vec<Mail>,
+    pub(super) withheld: Vec<ReactorEvent>,
     /// Those that wait for another node to leave their session.
     pub(super) served_elsewhere: Vec<(ClientId, ConnectionKey)>,
 }
 
 /// A message that was read back.
 pub(crate) struct Logged<'a> {
-    pub(crate) message: Passing<'a>,
+    pub(crate) message: MessageRef<'a>,
     pub(super) origin: LogOrigin,
     pub(crate) stamp: Stamp,
 }
@@ -65,14 +65,14 @@ pub(crate) struct Logged<'a> {
 /// Where a message is in the log, and when it came there.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
-    pub(crate) place: LogPlace,
+    pub(crate) place: LogPosition,
     pub(crate) time: Timestamp,
 }
 
-impl LogDesk {
+impl LogReader {
     /// Has a place for each shard.
     pub(super) fn open(&mut self, shards: usize) {
-        self.reach.resize(shards, MessageNumber::default());
+        self.reach.resize(shards, Offset::default());
         self.joining.resize_with(shards, Vec::new);
         self.queues.resize_with(shards, LogQueue::default);
         self.catch_up.resize_with(shards, CatchUpQueue::new);
@@ -136,14 +136,14 @@ impl Reactor {
         self.queue_catch_up(session, shard, next);
     }
 
-    fn queue_catch_up(&mut self, session: SessionKey, shard: u8, next: MessageNumber) {
+    fn queue_catch_up(&mut self, session: SessionKey, shard: u8, next: Offset) {
         let entry = &mut self.sessions[session];
         let Some(kept) = &mut entry.kept else {
             return;
         };
         let is_asked = true;
         kept.reading[usize::from(shard)] = Reading::Apart { next, is_asked };
-        let cursor = Cursor {
+        let cursor = CatchUpCursor {
             client: entry.session.client_id().clone(),
             offset: next,
             claimed_at: entry.epoch.revision(),
@@ -161,7 +161,7 @@ impl Reactor {
     }
 
     /// Hands out what has come to a shard to those that read along.
-    pub(super) fn on_found(&mut self, round: &Arc<Round>) {
+    pub(super) fn on_found(&mut self, round: &Arc<TailBatch>) {
         self.open_log();
         let shard = usize::from(round.shard);
         self.log.handing_out = Some(round.shard);
@@ -248,7 +248,7 @@ impl Reactor {
         }
     }
 
-    fn hand_out_logged(&mut self, round: &Round, found: &Found<'_>) {
+    fn hand_out_logged(&mut self, round: &TailBatch, found: &FetchedMessage<'_>) {
         let Some(logged) = self.open_logged(round.shard, found) else {
             return;
         };
@@ -265,7 +265,7 @@ impl Reactor {
         self.scratch.routed = routed;
     }
 
-    fn hand_to_readers(&mut self, round: &Round, logged: &Logged<'_>, routed: &mut Routed) {
+    fn hand_to_readers(&mut self, round: &TailBatch, logged: &Logged<'_>, routed: &mut Routed) {
         let (shard, number) = (usize::from(round.shard), logged.stamp.place.number);
         for target in routed.targets.drain(..) {
             let entry = &mut self.sessions[target.session];
@@ -291,12 +291,16 @@ impl Reactor {
     }
 
     /// None for what no broker has written.
-    pub(super) fn open_logged<'a>(&self, shard: u8, found: &Found<'a>) -> Option<Logged<'a>> {
-        let Some(content) = Content::read(found.rest) else {
+    pub(super) fn open_logged<'a>(
+        &self,
+        shard: u8,
+        found: &FetchedMessage<'a>,
+    ) -> Option<Logged<'a>> {
+        let Some(content) = Record::read(found.rest) else {
             tracing::warn!(shard, message = %found.number, "what the log has there is no message");
             return None;
         };
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: content.qos,
             retain: content.retain,
             expires: self.moment_of(content.expires),
@@ -304,13 +308,13 @@ impl Reactor {
         };
         let shards = self.log.reach.len() as u8;
         Some(Logged {
-            message: Passing::new(traits, found.topic, content.properties, content.payload),
+            message: MessageRef::new(traits, found.topic, content.properties, content.payload),
             origin: LogOrigin {
                 publisher: content.publisher,
                 view: found.view,
             },
             stamp: Stamp {
-                place: LogPlace {
+                place: LogPosition {
                     shard,
                     number: found.number,
                     packet_id: PacketId::of_logged(shard, shards, found.number),
@@ -323,13 +327,13 @@ impl Reactor {
     /// Says whether the session has taken it.
     pub(super) fn deliver_logged(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         stamp: Stamp,
         mut target: Target,
     ) -> bool {
         let (session, place) = (target.session, stamp.place);
         let (fate, dropped) = self.deliver_target(message, &mut target, Some(stamp));
-        let is_deferred = fate == Delivered::Deferred;
+        let is_deferred = fate == DeliveryOutcome::Deferred;
         self.on_delivered(fate, dropped);
         if let Some(kept) = &mut self.sessions[session].kept {
             let reading = &mut kept.reading[usize::from(place.shard)];
@@ -346,7 +350,7 @@ impl Reactor {
     }
 
     /// Delivers a catch-up response and schedules the next read of each session that it advances.
-    pub(super) fn on_catch_up(&mut self, shard: u8, response: Option<&Portion>) {
+    pub(super) fn on_catch_up(&mut self, shard: u8, response: Option<&MessageBatch>) {
         let index = usize::from(shard);
         let mut readers = self.log.catch_up[index].finish_read(response);
         let Some(response) = response else { return };

@@ -10,19 +10,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_model::ids::Revision;
-use quorate_model::message_log::{KeptMessage, PublishId, UnreleasedId};
+use quorate_model::message_log::{PublishId, StoredMessage, UnreleasedId};
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::QoS;
-use quorate_model::stable_hash::ClientMark;
-use quorate_mqtt::message::{Message, Passing};
+use quorate_model::stable_hash::ClientHash;
+use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Farewell, Input, Ticket};
+use quorate_mqtt::session::{AckToken, DisconnectReason, Input};
 
 use super::Reactor;
-use super::log_reading::LogDesk;
-use crate::message_log::{Content, LogWaiter};
-use crate::neighbours::Outstanding;
+use super::log_reading::LogReader;
+use crate::message_log::{LogWaiter, Record};
+use crate::neighbours::PendingAckId;
 use crate::proposals::Publisher;
 use crate::session_table::SessionKey;
 
@@ -43,7 +43,7 @@ pub(super) struct LogSender {
 
 /// The place of a message that is logged when it is retained.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LogTurn {
+pub(crate) struct AppendSlot {
     shard: u8,
     number: u64,
 }
@@ -69,7 +69,7 @@ enum LogEntry {
     Message {
         message: Arc<Message>,
         sender: LogSender,
-        waiting: Option<Outstanding>,
+        waiting: Option<PendingAckId>,
     },
     Release {
         id: PublishId,
@@ -109,22 +109,22 @@ impl LogQueue {
     }
 }
 
-impl LogDesk {
+impl LogReader {
     /// The message is logged when it is retained: who subscribes until then, and does not find it,
     /// gets it out of the log.
     pub(super) fn wait(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         sender: LogSender,
-        waiting: Option<Outstanding>,
-    ) -> LogTurn {
+        waiting: Option<PendingAckId>,
+    ) -> AppendSlot {
         let entry = LogEntry::Message {
             message: message.keep(),
             sender,
             waiting,
         };
         let queue = &mut self.queues[usize::from(sender.shard)];
-        LogTurn {
+        AppendSlot {
             shard: sender.shard,
             number: queue.push(entry, false),
         }
@@ -135,7 +135,7 @@ impl Reactor {
     /// None if the message log has no part in it.
     pub(super) fn log_sender(
         &self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         by: Option<SessionKey>,
         publisher: Option<&Publisher>,
     ) -> Option<LogSender> {
@@ -172,17 +172,17 @@ impl Reactor {
     }
 
     /// Whether the log can have a message of that size.
-    pub(super) fn fits_into_log(message: &Passing<'_>) -> bool {
+    pub(super) fn fits_into_log(message: &MessageRef<'_>) -> bool {
         message.weight() <= MAX_MESSAGE_BYTES
     }
 
     /// Has the message logged, which somebody wants as of that entry.
     pub(super) fn log(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         sender: LogSender,
         view: Revision,
-        waiting: Option<Outstanding>,
+        waiting: Option<PendingAckId>,
     ) {
         let queue = &mut self.log.queues[usize::from(sender.shard)];
         let is_full = match queue.entries.is_empty() {
@@ -205,13 +205,13 @@ impl Reactor {
     /// Says whether there is so much that its publisher has to wait.
     fn write_to_log(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         sender: LogSender,
         view: Revision,
-        waiting: Option<Outstanding>,
+        waiting: Option<PendingAckId>,
     ) -> bool {
         let expires = self.wall_expiry(message.traits.expires);
-        let content = Content {
+        let content = Record {
             qos: message.traits.qos,
             retain: message.traits.retain,
             publisher: message.traits.publisher,
@@ -220,7 +220,7 @@ impl Reactor {
             payload: message.payload,
         }
         .to_bytes();
-        let kept = KeptMessage {
+        let kept = StoredMessage {
             id: sender.id.map(|id| self.renewed(id, sender.session)),
             topic: message.topic,
             rest: &content,
@@ -242,7 +242,7 @@ impl Reactor {
 
     /// The client has sent it to another node before, perhaps. That may have had it logged and died,
     /// and nobody may want it any more: it has to be released all the same.
-    pub(super) fn doubt_release(&mut self, session: SessionKey, ticket: Option<Ticket>) {
+    pub(super) fn doubt_release(&mut self, session: SessionKey, ticket: Option<AckToken>) {
         let kept = self.sessions[session].kept.as_mut();
         if let Some((kept, ticket)) = kept.zip(ticket) {
             kept.unreleased.insert(ticket.packet_id());
@@ -267,7 +267,7 @@ impl Reactor {
     }
 
     /// It is decided whether the message is retained.
-    pub(super) fn log_now(&mut self, turn: LogTurn) {
+    pub(super) fn log_now(&mut self, turn: AppendSlot) {
         let shard = usize::from(turn.shard);
         let queue = &mut self.log.queues[shard];
         let was_full = queue.is_full();
@@ -281,7 +281,7 @@ impl Reactor {
                     message,
                     sender,
                     waiting,
-                } => self.log_in_turn(&Passing::of(&message), sender, waiting),
+                } => self.log_in_turn(&MessageRef::of(&message), sender, waiting),
                 LogEntry::Release { id, waiter } => {
                     self.write_release(turn.shard, id, waiter);
                 }
@@ -294,9 +294,9 @@ impl Reactor {
 
     fn log_in_turn(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         sender: LogSender,
-        waiting: Option<Outstanding>,
+        waiting: Option<PendingAckId>,
     ) {
         match self.forwarding.logged_as_of(&self.shared, message.topic) {
             Some(view) => {
@@ -315,7 +315,7 @@ impl Reactor {
     pub(super) fn release_in_log(
         &mut self,
         session: SessionKey,
-        ticket: Ticket,
+        ticket: AckToken,
         reason: ReasonCode,
     ) {
         let (client_shard, entry) = (self.shard_of(session), &mut self.sessions[session]);
@@ -384,7 +384,7 @@ impl Reactor {
 
     fn shard_of(&self, session: SessionKey) -> Option<u8> {
         let shards = self.shared.log.shards().len() as u64;
-        let mark = ClientMark::of(self.sessions[session].session.client_id());
+        let mark = ClientHash::of(self.sessions[session].session.client_id());
         (shards > 0).then(|| (mark.0 % shards) as u8)
     }
 
@@ -403,7 +403,9 @@ impl Reactor {
                         let input = match is_written {
                             true => Input::Released(ticket),
                             // It asks again when it comes back.
-                            false => Input::Disconnect(Farewell::new(ReasonCode::ServerBusy)),
+                            false => {
+                                Input::Disconnect(DisconnectReason::new(ReasonCode::ServerBusy))
+                            }
                         };
                         let output = self.handle(session, input);
                         self.on_output(session, output);

@@ -3,7 +3,7 @@
 use quorate_mqtt::reason::ReasonCode;
 
 use super::Reactor;
-use crate::mailbox::Mail;
+use crate::mailbox::ReactorEvent;
 
 impl Reactor {
     pub(super) fn on_mail(&mut self) {
@@ -17,32 +17,32 @@ impl Reactor {
     }
 
     /// What this node may not do now waits until it may.
-    pub(super) fn open_mail(&mut self, mail: Mail) {
+    pub(super) fn open_mail(&mut self, mail: ReactorEvent) {
         match mail {
             _ if self.is_fenced && mail.is_for_kept_sessions() => self.log.withheld.push(mail),
-            Mail::Decided(answers) => self.on_decided(answers),
-            Mail::Mismatch { commands, replies } => {
+            ReactorEvent::Decided(answers) => self.on_decided(answers),
+            ReactorEvent::Mismatch { commands, replies } => {
                 panic!("{replies} replies to {commands} commands, not a reply for each command")
             }
-            Mail::Parcels(parcels) => self.on_parcels(parcels),
-            Mail::Arrived(connection) => self.settle(*connection),
-            Mail::Room => self.on_room(),
-            Mail::PasswordChecked { connection, user } => {
+            ReactorEvent::Parcels(parcels) => self.on_parcels(parcels),
+            ReactorEvent::Arrived(connection) => self.settle(*connection),
+            ReactorEvent::Room => self.on_room(),
+            ReactorEvent::PasswordChecked { connection, user } => {
                 self.on_password_checked(connection, user);
             }
-            Mail::Newcomer(newcomer) => self.on_newcomer(newcomer),
-            Mail::Received(received) => self.on_received(received),
-            Mail::Accepted(accepted) => self.on_accepted(accepted),
-            Mail::Orphans(orphans) => self.on_orphans(orphans),
-            Mail::LineLoad => self.on_line_load(),
-            Mail::Logged {
+            ReactorEvent::Newcomer(newcomer) => self.on_newcomer(newcomer),
+            ReactorEvent::Received(received) => self.on_received(received),
+            ReactorEvent::Accepted(accepted) => self.on_accepted(accepted),
+            ReactorEvent::Orphans(orphans) => self.on_orphans(orphans),
+            ReactorEvent::LineLoad => self.on_line_load(),
+            ReactorEvent::Logged {
                 waiters,
                 is_written,
             } => self.on_logged(waiters, is_written),
-            Mail::LogEnds => self.on_log_ends(),
-            Mail::Found(round) => self.on_found(&round),
-            Mail::CatchUp { shard, response } => self.on_catch_up(shard, response.as_ref()),
-            Mail::Dealt {
+            ReactorEvent::LogEnds => self.on_log_ends(),
+            ReactorEvent::Found(round) => self.on_found(&round),
+            ReactorEvent::CatchUp { shard, response } => self.on_catch_up(shard, response.as_ref()),
+            ReactorEvent::Dealt {
                 group,
                 shard,
                 dealt,
@@ -51,8 +51,8 @@ impl Reactor {
                 let dealt = dealt.filter(|_| !self.is_fenced);
                 self.on_dealt(&group, shard, dealt);
             }
-            Mail::Member(group) => self.on_member(&group),
-            Mail::Taken {
+            ReactorEvent::Member(group) => self.on_member(&group),
+            ReactorEvent::Taken {
                 client,
                 epoch,
                 done: _done,
@@ -60,18 +60,18 @@ impl Reactor {
                 self.flush_before_takeover(&client, |own| own < epoch);
                 self.on_taken(client, epoch);
             }
-            Mail::WillDue {
+            ReactorEvent::WillDue {
                 client,
                 epoch,
                 will,
             } => self.on_offered(client, epoch, &will),
-            Mail::Kicked { client, epoch } => self.on_kicked(&client, epoch),
-            Mail::Wanted { client, epoch } => {
+            ReactorEvent::Kicked { client, epoch } => self.on_kicked(&client, epoch),
+            ReactorEvent::Wanted { client, epoch } => {
                 self.flush_before_takeover(&client, |own| own <= epoch);
                 self.on_wanted(&client, epoch);
             }
-            Mail::Left(client) => self.on_left(&client),
-            Mail::Describe {
+            ReactorEvent::Left(client) => self.on_left(&client),
+            ReactorEvent::Describe {
                 client,
                 in_full,
                 answer,
@@ -81,12 +81,12 @@ impl Reactor {
                     let _ = answer.try_send(report);
                 }
             }
-            Mail::Banned(banned) => self.end_banned(&banned),
-            Mail::Announce(done) => self.announce(&done),
+            ReactorEvent::Banned(banned) => self.end_banned(&banned),
+            ReactorEvent::Announce(done) => self.announce(&done),
             // Much time may have passed since it was written.
-            Mail::Tenure => self.on_fenced(!self.shared.serves_at(self.shared.clock.now())),
-            Mail::SendAway => self.send_all_away(ReasonCode::UseAnotherServer),
-            Mail::Drain => self.drain(),
+            ReactorEvent::Tenure => self.on_fenced(!self.shared.serves_at(self.shared.clock.now())),
+            ReactorEvent::SendAway => self.send_all_away(ReasonCode::UseAnotherServer),
+            ReactorEvent::Drain => self.drain(),
         }
     }
 

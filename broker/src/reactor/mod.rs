@@ -59,42 +59,42 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 pub(crate) use accepting::ListenerSocket;
-use announcing::Announcement;
+use announcing::ResyncItem;
 pub(crate) use clock::Clock;
 use forwarding::Forwarding;
 use handing_over::Outgoing;
-use log_reading::LogDesk;
+use log_reading::LogReader;
 pub(crate) use log_reading::{Logged, Stamp};
-pub(crate) use log_writing::LogTurn;
+pub(crate) use log_writing::AppendSlot;
 use mio::{Events, Poll, Token};
-use nowhere::Nowhere;
+use nowhere::NullOutbox;
 use pending::{PendingSubscribes, PendingUnsubscribe, RepeatedRequests};
 use quorate_model::ids::Epoch;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::session::{Context, Input, Output as SessionOutput};
 use replaying::TOPICS_A_TURN;
-use sharing::GroupDesk;
-use unaccepted::Unaccepted;
+use sharing::GroupConsumers;
+use unaccepted::PendingAcks;
 pub(crate) use unsubscribing::Unsubscription;
-use wills::Belated;
+use wills::DeferredRelease;
 pub(crate) use wills::DueWill;
 
 use crate::connection::{
     BacklogBudget, Connection, ConnectionKey, ConnectionOutbox, OutputPool, Phase,
 };
 use crate::deadlines::Deadlines;
-use crate::metrics::Tally;
+use crate::metrics::LocalCounters;
 use crate::neighbours::ACT;
-use crate::places::Places;
-use crate::proposals::Purpose;
+use crate::places::Slab;
+use crate::proposals::Continuation;
 use crate::routing::{Routed, Router, RouterCache};
-use crate::seat::{ReactorNumber, Seat};
+use crate::seat::{ReactorNumber, SessionAddr};
 use crate::session_table::{SessionKey, SessionTable};
 use crate::shared::Shared;
-use crate::unfinished::{GUESTS_LIMIT_BYTES, Unfinished};
+use crate::unfinished::{GUESTS_LIMIT_BYTES, PartialPacketBudget};
 
 pub(crate) const WAKER: Token = Token(usize::MAX);
 /// Listeners have the tokens below it, connections those from it on.
@@ -113,7 +113,7 @@ pub(crate) struct Reactor {
     poll: Poll,
     shared: Arc<Shared>,
     listeners: Vec<ListenerSocket>,
-    connections: Places<Connection>,
+    connections: Slab<Connection>,
     /// How many connections there ever were.
     tenants: u32,
     /// How many CONNECT packets it has taken.
@@ -122,28 +122,28 @@ pub(crate) struct Reactor {
     last_sent_to: usize,
     /// What is held of packets that have not come to their end, for those who are not
     /// in yet, and for the others.
-    unfinished_guests: Unfinished,
-    unfinished_clients: Unfinished,
+    unfinished_guests: PartialPacketBudget,
+    unfinished_clients: PartialPacketBudget,
     sessions: SessionTable,
     router_cache: RouterCache,
     deadlines: Deadlines,
     subscribes: PendingSubscribes,
-    unsubscribes: Places<PendingUnsubscribe>,
+    unsubscribes: Slab<PendingUnsubscribe>,
     repeated_requests: RepeatedRequests,
     outgoing: Outgoing,
     /// What goes to other nodes, and who waits until they have it.
     forwarding: Forwarding,
-    unaccepted: Unaccepted,
-    log: LogDesk,
-    groups: GroupDesk,
+    unaccepted: PendingAcks,
+    log: LogReader,
+    groups: GroupConsumers,
     /// Clients that other nodes have taken, lately.
     overtaken: VecDeque<(ClientId, Epoch)>,
-    unannounced: Vec<Announcement>,
-    belated: Vec<Belated>,
+    unannounced: Vec<ResyncItem>,
+    belated: Vec<DeferredRelease>,
     /// Others may have the clients of this node: nothing is acknowledged.
     is_fenced: bool,
-    tally: Tally,
-    now: Moment,
+    tally: LocalCounters,
+    now: MonotonicTime,
     /// Those that have something to be written.
     dirty: Vec<ConnectionKey>,
     has_heavy_output: bool,
@@ -169,7 +169,7 @@ pub(crate) struct Reactor {
     scratch: Scratch,
     is_draining: bool,
     /// Since when its clients are sent away.
-    drained: Moment,
+    drained: MonotonicTime,
 }
 
 /// Memory that is used again and again.
@@ -196,31 +196,34 @@ impl Reactor {
             router_cache: Router::new_cache(),
             outgoing: Outgoing::new(shared.mailboxes.len()),
             forwarding: Forwarding::new(),
-            unaccepted: Unaccepted::default(),
-            log: LogDesk::default(),
-            groups: GroupDesk::default(),
+            unaccepted: PendingAcks::default(),
+            log: LogReader::default(),
+            groups: GroupConsumers::default(),
             overtaken: VecDeque::new(),
             unannounced: Vec::new(),
             belated: Vec::new(),
             is_fenced: false,
             now: shared.clock.now(),
             sessions: SessionTable::new(shared.config.hash_seed),
-            unfinished_guests: Unfinished::new(GUESTS_LIMIT_BYTES, Arc::clone(&shared.guest_bytes)),
-            unfinished_clients: Unfinished::new(
+            unfinished_guests: PartialPacketBudget::new(
+                GUESTS_LIMIT_BYTES,
+                Arc::clone(&shared.guest_bytes),
+            ),
+            unfinished_clients: PartialPacketBudget::new(
                 shared.config.max_partial_packet_bytes,
                 Arc::clone(&shared.client_bytes),
             ),
             shared,
             listeners,
-            connections: Places::new(),
+            connections: Slab::new(),
             tenants: 0,
             entrants: 0,
             last_sent_to: 0,
             deadlines: Deadlines::default(),
             subscribes: PendingSubscribes::new(),
-            unsubscribes: Places::new(),
+            unsubscribes: Slab::new(),
             repeated_requests: RepeatedRequests::default(),
-            tally: Tally::default(),
+            tally: LocalCounters::default(),
             dirty: Vec::new(),
             has_heavy_output: false,
             ready: Vec::new(),
@@ -238,7 +241,7 @@ impl Reactor {
                 ..Scratch::default()
             },
             is_draining: false,
-            drained: Moment::NEVER,
+            drained: MonotonicTime::NEVER,
         };
         reactor.register_listeners()?;
         Ok(reactor)
@@ -353,13 +356,13 @@ impl Reactor {
         }
     }
 
-    fn ask(&self, command: Command, purpose: Purpose) {
+    fn ask(&self, command: Command, purpose: Continuation) {
         self.has_asked.set(true);
         self.shared.proposals.add(command, self.number, purpose);
     }
 
-    const fn seat(&self, session: SessionKey) -> Seat {
-        Seat {
+    const fn seat(&self, session: SessionKey) -> SessionAddr {
+        SessionAddr {
             reactor: self.number,
             session,
         }
@@ -381,7 +384,7 @@ impl Reactor {
         let connection = entry.connection;
         let Some(connection) = connection.and_then(|key| self.connections.get_mut(key.place))
         else {
-            return entry.session.handle(context, input, &mut Nowhere);
+            return entry.session.handle(context, input, &mut NullOutbox);
         };
         let mut outbox = ConnectionOutbox {
             version: entry.session.terms().version,

@@ -9,8 +9,8 @@ use quorate_mqtt::codec::frame::Frame;
 
 use super::{Reactor, token_of};
 use crate::connection::{Connection, ConnectionKey, Phase};
-use crate::deadlines::Subject;
-use crate::mailbox::Mail;
+use crate::deadlines::Timer;
+use crate::mailbox::ReactorEvent;
 use crate::seat::ReactorNumber;
 
 impl Reactor {
@@ -69,7 +69,7 @@ impl Reactor {
         match reactor == self.number {
             true => self.settle(connection),
             false => {
-                let mail = Mail::Arrived(Box::new(connection));
+                let mail = ReactorEvent::Arrived(Box::new(connection));
                 self.shared.mailboxes[reactor.index()].put(mail);
             }
         }
@@ -99,7 +99,7 @@ impl Reactor {
         connection.is_dirty = false;
         let has_input = !connection.input.is_empty();
         self.connections.insert(connection);
-        self.deadlines.add(until, Subject::Connection(key));
+        self.deadlines.add(until, Timer::Connection(key));
         self.mark_dirty(key);
         if has_input {
             self.resume(key);

@@ -1,7 +1,7 @@
 //! What sessions want done.
 
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Delivered, DropReason, Farewell, Input, Output};
+use quorate_mqtt::session::{DeliveryOutcome, DisconnectReason, DropReason, Input, Output};
 
 use super::Reactor;
 use crate::session_table::SessionKey;
@@ -37,12 +37,12 @@ impl Reactor {
         }
     }
 
-    pub(super) fn on_delivered(&mut self, fate: Delivered, dropped: usize) {
+    pub(super) fn on_delivered(&mut self, fate: DeliveryOutcome, dropped: usize) {
         let metrics = &self.shared.metrics;
         match fate {
-            Delivered::Sent | Delivered::Queued => self.tally.delivered += 1,
-            Delivered::Known | Delivered::Deferred => {}
-            Delivered::Dropped(reason) => metrics.count_dropped(reason, 1),
+            DeliveryOutcome::Sent | DeliveryOutcome::Queued => self.tally.delivered += 1,
+            DeliveryOutcome::Known | DeliveryOutcome::Deferred => {}
+            DeliveryOutcome::Dropped(reason) => metrics.count_dropped(reason, 1),
         }
         if dropped > 0 {
             metrics.count_dropped(DropReason::QueueFull, dropped as u64);
@@ -58,7 +58,7 @@ impl Reactor {
                 entry.session.number() == number && entry.connection.is_some()
             });
             if is_there {
-                let farewell = Farewell::new(ReasonCode::QuotaExceeded);
+                let farewell = DisconnectReason::new(ReasonCode::QuotaExceeded);
                 let output = self.handle(session, Input::Disconnect(farewell));
                 self.on_output(session, output);
             }

@@ -12,7 +12,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 
 use crate::connection::ConnectionKey;
-use crate::places::Places;
+use crate::places::Slab;
 use crate::session_table::SessionKey;
 
 /// Whose subscription depends on a route that is not decided.
@@ -52,14 +52,14 @@ const MOST_BYTES: usize = 32 * 1024 * 1024;
 /// All SUBSCRIBE packets that are not answered yet.
 #[derive(Debug)]
 pub(super) struct PendingSubscribes {
-    all: Places<PendingSubscribe>,
+    all: Slab<PendingSubscribe>,
     bytes: usize,
 }
 
 impl PendingSubscribes {
     pub(super) const fn new() -> Self {
         Self {
-            all: Places::new(),
+            all: Slab::new(),
             bytes: 0,
         }
     }

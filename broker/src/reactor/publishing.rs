@@ -5,28 +5,29 @@ use std::sync::Arc;
 
 use quorate_model::mutant::Mutant;
 use quorate_model::retained::{self, QoS};
-use quorate_model::stable_hash::ClientMark;
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::write_properties;
-use quorate_mqtt::message::{Passing, SessionNumber, Traits};
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{
-    Arrival, Delivered, Delivery, DropReason, Farewell, GroupNumber, Input, Loan, Orphan, Output,
+    Delivery, DeliveryLease, DeliveryOutcome, DisconnectReason, DropReason, GroupNumber,
+    InboundPublish, Input, Output, Redispatch,
 };
 
 use super::{Reactor, Stamp};
-use crate::mailbox::{Addressee, Parcel};
-use crate::proposals::{Publisher, Purpose};
-use crate::routing::{Absence, Groups, MemberElsewhere, Routed, Target};
+use crate::mailbox::{Dispatch, Recipient};
+use crate::proposals::{Continuation, Publisher};
+use crate::routing::{Groups, MemberElsewhere, RedispatchReason, Routed, Target};
 use crate::session_table::SessionKey;
 
 /// How many members of a group a message is offered to before it counts as lost.
 pub(super) const MOST_TRIED: u8 = 16;
 
 impl Reactor {
-    pub(super) fn on_arrival(&mut self, session: SessionKey, arrival: &Arrival<'_>) {
+    pub(super) fn on_arrival(&mut self, session: SessionKey, arrival: &InboundPublish<'_>) {
         let publish = &arrival.publish;
         let limits = &self.shared.config.limits;
         if limits.has_too_many_levels(arrival.topic()) {
@@ -34,16 +35,18 @@ impl Reactor {
         }
         let expiry_s = publish.properties.expiry_s;
         let number = self.sessions.number(session);
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: publish.qos,
             retain: publish.retain,
-            expires: expiry_s.map_or(Moment::NEVER, |seconds| self.now.plus_seconds(seconds)),
-            publisher: Some(ClientMark::of(self.sessions[session].session.client_id())),
+            expires: expiry_s.map_or(MonotonicTime::NEVER, |seconds| {
+                self.now.plus_seconds(seconds)
+            }),
+            publisher: Some(ClientHash::of(self.sessions[session].session.client_id())),
         };
         let mut properties = std::mem::take(&mut self.scratch.properties);
         properties.clear();
         write_properties(&publish.properties, &mut properties);
-        let message = Passing::new(traits, arrival.topic(), &properties, publish.payload);
+        let message = MessageRef::new(traits, arrival.topic(), &properties, publish.payload);
         let publisher = arrival.ticket.map(|ticket| Publisher {
             session,
             number,
@@ -63,10 +66,15 @@ impl Reactor {
 
     /// Says why the message goes nowhere; for one that nobody waits for an answer to,
     /// with the end of the connection.
-    fn refuse_arrival(&mut self, session: SessionKey, arrival: &Arrival<'_>, reason: ReasonCode) {
+    fn refuse_arrival(
+        &mut self,
+        session: SessionKey,
+        arrival: &InboundPublish<'_>,
+        reason: ReasonCode,
+    ) {
         let input = match arrival.ticket {
             Some(ticket) => Input::Verdict(ticket, Err(reason)),
-            None => Input::Disconnect(Farewell::new(reason)),
+            None => Input::Disconnect(DisconnectReason::new(reason)),
         };
         let output = self.handle(session, input);
         self.on_output(session, output);
@@ -76,7 +84,7 @@ impl Reactor {
     /// it is to be.
     pub(super) fn publish(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         by: Option<SessionKey>,
         mut publisher: Option<Publisher>,
     ) {
@@ -121,7 +129,7 @@ impl Reactor {
             self.scratch.routed = routed;
             if is_unknown || self.may_be_logged(publisher) {
                 // Without an answer, its client sends it again, and not as a new one.
-                let farewell = Farewell::new(ReasonCode::ServerBusy);
+                let farewell = DisconnectReason::new(ReasonCode::ServerBusy);
                 let output = self.handle(publisher.session, Input::Disconnect(farewell));
                 self.on_output(publisher.session, output);
             }
@@ -166,7 +174,7 @@ impl Reactor {
                 arrivals.note_own(message, control, within, self.now);
                 let told = self.forwarding.told(&command);
                 let to_log = sender.map(|sender| self.log.wait(message, sender, waiting));
-                let purpose = Purpose::Retain {
+                let purpose = Continuation::Retain {
                     to_log,
                     publisher,
                     told,
@@ -199,7 +207,7 @@ impl Reactor {
     /// the message log, which takes nothing twice.
     fn publish_again(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         by: SessionKey,
         publisher: Option<Publisher>,
     ) {
@@ -225,7 +233,7 @@ impl Reactor {
         }
         if let Some(command) = retain {
             let to_log = sender.map(|sender| self.log.wait(message, sender, waiting));
-            let purpose = Purpose::Retain {
+            let purpose = Continuation::Retain {
                 to_log,
                 publisher,
                 told: None,
@@ -242,12 +250,12 @@ impl Reactor {
     }
 
     /// Hands out what another reactor has handed over.
-    pub(super) fn on_parcels(&mut self, parcels: Vec<Parcel>) {
-        for Parcel { message, to } in parcels {
-            let message = Passing::of(&message);
+    pub(super) fn on_parcels(&mut self, parcels: Vec<Dispatch>) {
+        for Dispatch { message, to } in parcels {
+            let message = MessageRef::of(&message);
             match to {
-                Addressee::Subscribers => self.route_handed_over(&message),
-                Addressee::Member { target, number } => {
+                Recipient::Subscribers => self.route_handed_over(&message),
+                Recipient::Member { target, number } => {
                     self.deliver_to_member(&message, target, number);
                 }
             }
@@ -257,7 +265,7 @@ impl Reactor {
         }
     }
 
-    fn route_handed_over(&mut self, message: &Passing<'_>) {
+    fn route_handed_over(&mut self, message: &MessageRef<'_>) {
         let mut routed = std::mem::take(&mut self.scratch.routed);
         self.shared.router().route_handed_over(
             message,
@@ -272,7 +280,12 @@ impl Reactor {
 
     /// The member may be gone by now, or away: then another one of its group gets the
     /// message.
-    fn deliver_to_member(&mut self, message: &Passing<'_>, target: Target, number: SessionNumber) {
+    fn deliver_to_member(
+        &mut self,
+        message: &MessageRef<'_>,
+        target: Target,
+        number: SessionNumber,
+    ) {
         let entry = self.sessions.get(target.session);
         let entry = entry.filter(|entry| entry.session.number() == number);
         let Some(group) = target.group else {
@@ -293,7 +306,7 @@ impl Reactor {
                 message,
                 target.session,
                 group,
-                Absence::Away { tried },
+                RedispatchReason::Away { tried },
                 None,
             ) {
                 return;
@@ -307,20 +320,20 @@ impl Reactor {
     }
 
     /// Hands on what a member of a group left behind.
-    pub(super) fn pass_on(&mut self, orphans: Vec<Orphan>) {
+    pub(super) fn pass_on(&mut self, orphans: Vec<Redispatch>) {
         for orphan in orphans {
-            self.hand_on(&Passing::of(&orphan.message), orphan.group);
+            self.hand_on(&MessageRef::of(&orphan.message), orphan.group);
         }
     }
 
     /// Says whether there is another node that has members of the group.
-    fn hand_to_node(&mut self, message: &Passing<'_>, group: GroupNumber) -> bool {
+    fn hand_to_node(&mut self, message: &MessageRef<'_>, group: GroupNumber) -> bool {
         let filter = self.shared.router().filter_of(group).cloned();
         filter.is_some_and(|filter| self.give_to_node(message, &filter, 0, false).is_some())
     }
 
     /// Finds somebody for a message whose receiver has gone, here or on another node.
-    fn hand_on(&mut self, message: &Passing<'_>, group: GroupNumber) {
+    fn hand_on(&mut self, message: &MessageRef<'_>, group: GroupNumber) {
         let filter = self.shared.router().filter_of(group).cloned();
         if let Some(filter) = filter {
             self.give_to_group(message, &filter, 0);
@@ -330,11 +343,11 @@ impl Reactor {
     /// Says whether there is another one.
     pub(super) fn deliver_to_heir(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         gone: SessionKey,
         group: GroupNumber,
-        why: Absence,
-        loan: Option<&Arc<Loan>>,
+        why: RedispatchReason,
+        loan: Option<&Arc<DeliveryLease>>,
     ) -> bool {
         let mut heir = Routed::default();
         let gone = self.seat(gone);
@@ -349,9 +362,9 @@ impl Reactor {
         is_there
     }
 
-    pub(super) fn deliver_all(&mut self, message: &Passing<'_>, routed: &mut Routed) {
+    pub(super) fn deliver_all(&mut self, message: &MessageRef<'_>, routed: &mut Routed) {
         for reactor in std::mem::take(&mut routed.elsewhere) {
-            self.send_parcel(reactor, message, Addressee::Subscribers);
+            self.send_parcel(reactor, message, Recipient::Subscribers);
         }
         for member in routed.members.drain(..) {
             let MemberElsewhere {
@@ -359,7 +372,7 @@ impl Reactor {
                 target,
                 number,
             } = member;
-            self.send_parcel(reactor, message, Addressee::Member { target, number });
+            self.send_parcel(reactor, message, Recipient::Member { target, number });
         }
         for target in routed.targets.drain(..) {
             self.deliver(message, target);
@@ -369,10 +382,10 @@ impl Reactor {
     /// Says what becomes of it, and how many others were dropped for it.
     pub(super) fn deliver_target(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         target: &mut Target,
         stamp: Option<Stamp>,
-    ) -> (Delivered, usize) {
+    ) -> (DeliveryOutcome, usize) {
         let many = &mut target.more_ids;
         let subscription_ids: &[NonZeroU32] = match target.subscription_id.as_slice() {
             [id] if !many.is_empty() => {
@@ -405,7 +418,7 @@ impl Reactor {
         };
         let waits = matches!(
             fate,
-            Delivered::Queued | Delivered::Dropped(DropReason::QueueFull)
+            DeliveryOutcome::Queued | DeliveryOutcome::Dropped(DropReason::QueueFull)
         );
         if waits && target.group.is_some() && self.sessions[target.session].behind.is_none() {
             self.set_behind(target.session, Some(self.now));
@@ -413,15 +426,15 @@ impl Reactor {
         (fate, dropped)
     }
 
-    fn deliver(&mut self, message: &Passing<'_>, mut target: Target) {
+    fn deliver(&mut self, message: &MessageRef<'_>, mut target: Target) {
         if let Some(loan) = target.loan.clone() {
             return self.deliver_lent(message, target, &loan);
         }
         let (fate, dropped) = self.deliver_target(message, &mut target, None);
         // What is queued may be dropped later.
-        let is_sent = fate == Delivered::Sent;
+        let is_sent = fate == DeliveryOutcome::Sent;
         let must_arrive = message.traits.qos.min(target.qos) != QoS::AtMostOnce;
-        if fate == Delivered::Dropped(DropReason::QueueFull) && must_arrive {
+        if fate == DeliveryOutcome::Dropped(DropReason::QueueFull) && must_arrive {
             // Another member may have room.
             let tried = target.tried + 1;
             if let Some(group) = target.group
@@ -430,7 +443,7 @@ impl Reactor {
                     message,
                     target.session,
                     group,
-                    Absence::Full { tried },
+                    RedispatchReason::Full { tried },
                     None,
                 )
             {
@@ -453,7 +466,7 @@ impl Reactor {
 
     /// What has the message kept for those who subscribe later; one without a payload
     /// ends what was kept.
-    fn retain_command(&self, message: &Passing<'_>) -> Command {
+    fn retain_command(&self, message: &MessageRef<'_>) -> Command {
         let Ok(topic) = TopicName::new(message.topic) else {
             panic!("{:?} was decoded as a topic", message.topic);
         };
@@ -473,15 +486,21 @@ impl Reactor {
     }
 
     /// When a message expires that the cluster keeps.
-    pub(super) fn moment_of(&self, expires: Option<quorate_model::ids::Timestamp>) -> Moment {
-        expires.map_or(Moment::NEVER, |expires| {
+    pub(super) fn moment_of(
+        &self,
+        expires: Option<quorate_model::ids::Timestamp>,
+    ) -> MonotonicTime {
+        expires.map_or(MonotonicTime::NEVER, |expires| {
             self.now
                 .plus_millis(expires.millis_since(self.shared.clock.wall_now()))
         })
     }
 
-    pub(super) fn wall_expiry(&self, expires: Moment) -> Option<quorate_model::ids::Timestamp> {
+    pub(super) fn wall_expiry(
+        &self,
+        expires: MonotonicTime,
+    ) -> Option<quorate_model::ids::Timestamp> {
         let left = self.now.millis_until(expires);
-        (expires != Moment::NEVER).then(|| self.shared.clock.wall_now().plus_millis(left))
+        (expires != MonotonicTime::NEVER).then(|| self.shared.clock.wall_now().plus_millis(left))
     }
 }

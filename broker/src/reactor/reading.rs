@@ -7,7 +7,7 @@ use quorate_model::mutant::Mutant;
 use quorate_mqtt::codec::frame::{self, Frame, Split};
 use quorate_mqtt::codec::{DecodeError, decode, decode_connect};
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Farewell, Input, Output as SessionOutput};
+use quorate_mqtt::session::{DisconnectReason, Input, Output as SessionOutput};
 
 use super::{READ_BYTES, Reactor};
 use crate::connection::{ConnectionKey, Next, Phase};
@@ -317,7 +317,7 @@ impl Reactor {
                     DecodeError::UnknownVersion { .. } => ReasonCode::ProtocolError,
                     error => error.reason(),
                 };
-                let farewell = Farewell::new(reason);
+                let farewell = DisconnectReason::new(reason);
                 let output: SessionOutput<'_> = self.handle(session, Input::Disconnect(farewell));
                 self.on_output(session, output);
             }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_mqtt::packet::{Auth, Diagnostics, Packet};
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Farewell, Input};
+use quorate_mqtt::session::{DisconnectReason, Input};
 
 use super::Reactor;
 use crate::authentication::Step;
@@ -73,7 +73,7 @@ impl Reactor {
     }
 
     fn send_away(&mut self, session: SessionKey, reason: ReasonCode) {
-        let farewell = Farewell::new(reason);
+        let farewell = DisconnectReason::new(reason);
         let output = self.handle(session, Input::Disconnect(farewell));
         self.on_output(session, output);
     }

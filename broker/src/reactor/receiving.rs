@@ -8,10 +8,10 @@ use quorate_model::retained::QoS;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::frame::MAX_VARIABLE_INTEGER;
-use quorate_mqtt::message::Passing;
+use quorate_mqtt::message::MessageRef;
 
 use super::Reactor;
-use crate::neighbours::{MOST_HOPS, Orphans, Received, ReceivedMessage, read_messages};
+use crate::neighbours::{MOST_HOPS, Received, ReceivedMessage, UnackedBatch, read_messages};
 use crate::routing::Groups;
 
 impl Reactor {
@@ -46,7 +46,7 @@ impl Reactor {
 
     /// Why no client of this node may get the message. Its publisher is answered all the same,
     /// so this node's own limit of what clients may send is no reason.
-    fn fault_of(&self, message: &Passing<'_>) -> Option<&'static str> {
+    fn fault_of(&self, message: &MessageRef<'_>) -> Option<&'static str> {
         let limits = &self.shared.config.limits;
         let topic = message.topic;
         let bytes = topic.len() + message.properties.len() + message.payload.len();
@@ -119,7 +119,7 @@ impl Reactor {
     /// before one that may come back. Says which other node is to have one.
     pub(super) fn give_to_group(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         filter: &TopicFilter,
         hops: u8,
     ) -> Option<NodeId> {
@@ -147,7 +147,7 @@ impl Reactor {
     /// somebody here can have the message when he comes back.
     pub(super) fn give_to_node(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         filter: &TopicFilter,
         hops: u8,
         can_keep: bool,
@@ -175,8 +175,8 @@ impl Reactor {
 
     /// What a node had not accepted when the cluster gave it up: its own clients are gone,
     /// and groups may have members elsewhere.
-    pub(super) fn on_orphans(&mut self, orphans: Vec<Orphans>) {
-        for Orphans { messages, waiting } in orphans {
+    pub(super) fn on_orphans(&mut self, orphans: Vec<UnackedBatch>) {
+        for UnackedBatch { messages, waiting } in orphans {
             let mut heirs = BTreeSet::new();
             let read = read_messages(&messages, self.now, |received| {
                 if received.message.traits.qos == QoS::AtMostOnce {

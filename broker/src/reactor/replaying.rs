@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use quorate_model::ids::Timestamp;
 use quorate_model::retained::Retained;
-use quorate_model::retained::scan::RetainedLook;
+use quorate_model::retained::scan::ScanResult;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
-use quorate_mqtt::message::{Passing, Traits};
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::session::{Delivery, Input};
 
 use super::Reactor;
-use crate::replay::{Passed, Replay};
+use crate::replay::{DeliveredLive, RetainedCursor};
 use crate::session_table::SessionKey;
 
 /// What is looked at under one lock of the cluster's state, which others wait for.
@@ -30,7 +30,7 @@ impl Reactor {
     pub(super) fn start_replays(
         &mut self,
         session: SessionKey,
-        replays: Vec<(TopicFilter, Replay)>,
+        replays: Vec<(TopicFilter, RetainedCursor)>,
     ) {
         // Waiting takes memory, which a storm of subscriptions may have none of to spare.
         if replays.is_empty() || !self.is_anything_retained() {
@@ -121,8 +121,8 @@ impl Reactor {
         &mut self,
         session: SessionKey,
         filter: &TopicFilter,
-        replay: &mut Replay,
-        passed: &Passed,
+        replay: &mut RetainedCursor,
+        passed: &DeliveredLive,
     ) -> bool {
         if replay.is_at_the_late {
             return self.replay_late(session, replay, passed);
@@ -131,7 +131,7 @@ impl Reactor {
         let wall_now = self.shared.clock.wall_now();
         let after = replay.after.take();
         // Without a view of the cluster there is nothing to be found.
-        let mut look = RetainedLook {
+        let mut look = ScanResult {
             topics: 0,
             stopped_at: None,
         };
@@ -167,7 +167,12 @@ impl Reactor {
     }
 
     /// By now the view has what had come, or the client has had something newer.
-    fn replay_late(&mut self, session: SessionKey, replay: &mut Replay, passed: &Passed) -> bool {
+    fn replay_late(
+        &mut self,
+        session: SessionKey,
+        replay: &mut RetainedCursor,
+        passed: &DeliveredLive,
+    ) -> bool {
         let control = Arc::clone(&self.shared.control);
         let wall_now = self.shared.clock.wall_now();
         while self.takes_more(session)
@@ -208,24 +213,24 @@ impl Reactor {
     fn send_retained(
         &mut self,
         session: SessionKey,
-        replay: &Replay,
+        replay: &RetainedCursor,
         topic: &TopicName,
         retained: &Retained,
         wall_now: Timestamp,
     ) {
         let message = &retained.message;
         let expires = match message.expires {
-            None => Moment::NEVER,
+            None => MonotonicTime::NEVER,
             Some(expires) => self.now.plus_millis(expires.millis_since(wall_now)),
         };
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: message.qos,
             retain: true,
             expires,
             publisher: None,
         };
         let topic = topic.as_str();
-        let passing = Passing::new(traits, topic, &message.properties, &message.payload);
+        let passing = MessageRef::new(traits, topic, &message.properties, &message.payload);
         let delivery = Delivery {
             message: &passing,
             qos: message.qos.min(replay.qos),

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::Dealt;
+use quorate_model::message_log::Assignment;
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
-use quorate_mqtt::message::Passing;
-use quorate_mqtt::moment::Moment;
-use quorate_mqtt::session::{Delivered, DropReason, GroupNumber, Loan};
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::moment::MonotonicTime;
+use quorate_mqtt::session::{DeliveryLease, DeliveryOutcome, DropReason, GroupNumber};
 
 use super::Reactor;
 use super::publishing::MOST_TRIED;
-use crate::deadlines::Subject;
-use crate::message_log::{Members, Pull};
-use crate::routing::{Absence, Target};
+use crate::deadlines::Timer;
+use crate::message_log::{GroupConsumer, MemberStatus};
+use crate::routing::{RedispatchReason, Target};
 
 /// How often it is looked what members have settled.
 const SWEEP_MS: u64 = 64;
@@ -26,12 +26,12 @@ const SWEEP_MS: u64 = 64;
 const LOOK_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
-pub(super) struct GroupDesk {
+pub(super) struct GroupConsumers {
     /// One for each shard.
-    pulls: BTreeMap<TopicFilter, Vec<Pull>>,
+    pulls: BTreeMap<TopicFilter, Vec<GroupConsumer>>,
     is_armed: bool,
     /// When it was last looked for others.
-    looked: Moment,
+    looked: MonotonicTime,
 }
 
 impl Reactor {
@@ -63,7 +63,7 @@ impl Reactor {
             return;
         }
         self.open_log();
-        let pulls = (0..self.log.reach.len()).map(|_| Pull::default());
+        let pulls = (0..self.log.reach.len()).map(|_| GroupConsumer::default());
         self.groups.pulls.insert(group.clone(), pulls.collect());
         self.ask_for_group(group);
     }
@@ -81,11 +81,11 @@ impl Reactor {
         as_of
     }
 
-    fn members_of(&self, group: &TopicFilter, wanted: Option<Revision>) -> Members {
+    fn members_of(&self, group: &TopicFilter, wanted: Option<Revision>) -> MemberStatus {
         match wanted {
-            None => Members::Away,
-            Some(_) if self.shared.router().has_room(group) => Members::Free,
-            Some(_) => Members::Busy,
+            None => MemberStatus::Away,
+            Some(_) if self.shared.router().has_room(group) => MemberStatus::Free,
+            Some(_) => MemberStatus::Busy,
         }
     }
 
@@ -96,7 +96,7 @@ impl Reactor {
         };
         self.groups.is_armed = true;
         self.deadlines
-            .add(self.now.plus_millis(patience_ms), Subject::Groups);
+            .add(self.now.plus_millis(patience_ms), Timer::Groups);
     }
 
     pub(super) fn on_groups_deadline(&mut self) {
@@ -105,7 +105,7 @@ impl Reactor {
         let groups: Vec<TopicFilter> = self.groups.pulls.keys().cloned().collect();
         for group in groups {
             if is_look_due && let Some(pulls) = self.groups.pulls.get_mut(&group) {
-                pulls.iter_mut().for_each(Pull::wonder);
+                pulls.iter_mut().for_each(GroupConsumer::wonder);
             }
             self.ask_for_group(&group);
         }
@@ -134,7 +134,7 @@ impl Reactor {
                 self.shared.ask_for_group(self.number, wish);
             }
         }
-        if wanted.is_none() && pulls.iter().all(Pull::is_idle) {
+        if wanted.is_none() && pulls.iter().all(GroupConsumer::is_idle) {
             self.groups.pulls.remove(group);
         }
     }
@@ -144,7 +144,7 @@ impl Reactor {
         &mut self,
         group: &TopicFilter,
         shard: u8,
-        dealt: Option<Option<Dealt>>,
+        dealt: Option<Option<Assignment>>,
     ) {
         let Some(pull) = self.pull(group, shard) else {
             return;
@@ -172,12 +172,12 @@ impl Reactor {
         }
     }
 
-    fn pull(&mut self, group: &TopicFilter, shard: u8) -> Option<&mut Pull> {
+    fn pull(&mut self, group: &TopicFilter, shard: u8) -> Option<&mut GroupConsumer> {
         let pulls = self.groups.pulls.get_mut(group)?;
         pulls.get_mut(usize::from(shard))
     }
 
-    fn hand_to_members(&mut self, group: &TopicFilter, shard: u8, dealt: &Dealt) {
+    fn hand_to_members(&mut self, group: &TopicFilter, shard: u8, dealt: &Assignment) {
         for found in dealt.portion.messages() {
             let pull = self.pull(group, shard);
             let loan = pull.and_then(|pull| pull.lend(found.number, dealt.is_again));
@@ -207,23 +207,23 @@ impl Reactor {
     /// What the member does not take goes back to its group.
     pub(super) fn deliver_lent(
         &mut self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         mut target: Target,
-        loan: &Arc<Loan>,
+        loan: &Arc<DeliveryLease>,
     ) {
         if self.sessions[target.session].connection.is_none() {
             return;
         }
         let (fate, dropped) = self.deliver_target(message, &mut target, None);
-        let is_full = fate == Delivered::Dropped(DropReason::QueueFull);
+        let is_full = fate == DeliveryOutcome::Dropped(DropReason::QueueFull);
         if is_full {
             loan.want();
         }
-        if (is_full || fate == Delivered::Dropped(DropReason::TooLarge))
+        if (is_full || fate == DeliveryOutcome::Dropped(DropReason::TooLarge))
             && let Some(group) = target.group
             && target.tried < MOST_TRIED
         {
-            let why = Absence::Unwilling {
+            let why = RedispatchReason::Unwilling {
                 tried: target.tried + 1,
             };
             if self.deliver_to_heir(message, target.session, group, why, Some(loan)) {
@@ -231,12 +231,12 @@ impl Reactor {
             }
         }
         let is_over = match fate {
-            Delivered::Sent => message.traits.qos.min(target.qos) == QoS::AtMostOnce,
-            Delivered::Dropped(DropReason::Expired) => true,
+            DeliveryOutcome::Sent => message.traits.qos.min(target.qos) == QoS::AtMostOnce,
+            DeliveryOutcome::Dropped(DropReason::Expired) => true,
             // Nobody takes one of that size.
-            Delivered::Dropped(DropReason::TooLarge) => !loan.is_wanted(),
-            Delivered::Dropped(DropReason::QueueFull | DropReason::Offline) => return,
-            Delivered::Queued | Delivered::Known | Delivered::Deferred => false,
+            DeliveryOutcome::Dropped(DropReason::TooLarge) => !loan.is_wanted(),
+            DeliveryOutcome::Dropped(DropReason::QueueFull | DropReason::Offline) => return,
+            DeliveryOutcome::Queued | DeliveryOutcome::Known | DeliveryOutcome::Deferred => false,
         };
         if is_over {
             loan.settle();

@@ -7,7 +7,7 @@ use quorate_model::mutant::Mutant;
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::packet::{Diagnostics, FilterRequest, Packet, ReasonCodes, SubAck, Subscribe};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::Outbox;
@@ -15,8 +15,8 @@ use quorate_mqtt::session::Outbox;
 use super::Reactor;
 use super::pending::{PendingFilter, PendingSubscribe, RouteRequest};
 use crate::connection::{ConnectionKey, ConnectionOutbox};
-use crate::proposals::Purpose;
-use crate::replay::Replay;
+use crate::proposals::Continuation;
+use crate::replay::RetainedCursor;
 use crate::routing::Subscriber;
 use crate::session_table::SessionKey;
 
@@ -113,7 +113,7 @@ impl Reactor {
         if is_kept && !is_logged {
             let command = self.subscribe_command(session, filter.clone(), &subscriber);
             let is_for_group = filter.share_group().is_some() && options.qos != QoS::AtMostOnce;
-            let purpose = Purpose::Subscription {
+            let purpose = Continuation::Subscription {
                 subscribe,
                 filter: index,
                 is_logged: is_for_group,
@@ -127,12 +127,12 @@ impl Reactor {
         }
         if done.is_last {
             let filter = filter.clone();
-            self.ask(Command::RemoveRoute { filter }, Purpose::Nothing);
+            self.ask(Command::RemoveRoute { filter }, Continuation::Nothing);
         }
         if is_logged {
             drop(router);
             let command = self.subscribe_command(session, filter.clone(), &subscriber);
-            let purpose = Purpose::Subscription {
+            let purpose = Continuation::Subscription {
                 subscribe,
                 filter: index,
                 is_logged,
@@ -163,7 +163,7 @@ impl Reactor {
             // As long as the router is held, so that the cluster is told of the first
             // and the last of a filter in the order in which they came and went.
             let filter = filter.clone();
-            let purpose = Purpose::Route {
+            let purpose = Continuation::Route {
                 subscribe,
                 filter: index,
             };
@@ -310,7 +310,7 @@ impl Reactor {
         let since = self.shared.arrivals.last();
         let replays = pending.filters.into_iter().filter_map(|filter| {
             let is_wanted = filter.wants_retained() && held.contains(&filter.filter);
-            let replay = Replay {
+            let replay = RetainedCursor {
                 qos: filter.options.qos,
                 subscription_id: pending.subscription_id,
                 after: None,
@@ -330,7 +330,7 @@ impl Reactor {
         let mut router = self.shared.router_mut();
         let is_last = router.unsubscribe(self.seat(session), &filter);
         if is_last && !self.shared.is_mutant(Mutant::KeepingRoutes) {
-            self.ask(Command::RemoveRoute { filter }, Purpose::Nothing);
+            self.ask(Command::RemoveRoute { filter }, Continuation::Nothing);
         }
         drop(router);
     }
@@ -358,7 +358,7 @@ impl Reactor {
     }
 
     /// Says in its groups whether messages wait for a session.
-    pub(super) fn set_behind(&mut self, session: SessionKey, since: Option<Moment>) {
+    pub(super) fn set_behind(&mut self, session: SessionKey, since: Option<MonotonicTime>) {
         let seat = self.seat(session);
         let entry = &mut self.sessions[session];
         entry.behind = since;

@@ -5,18 +5,18 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::Input;
 
 use super::Reactor;
-use crate::neighbours::Outstanding;
-use crate::places::Places;
+use crate::neighbours::PendingAckId;
+use crate::places::Slab;
 use crate::proposals::Publisher;
 
 /// They wait for as long as the cluster does not know whether a node is gone.
 #[derive(Debug, Default)]
-pub(super) struct Unaccepted {
-    all: Places<Waiting>,
+pub(super) struct PendingAcks {
+    all: Slab<Waiting>,
     /// Counts them all, so that a late answer is not taken for another one.
     last: u32,
     /// Those that were published while nobody knew whether this node may still serve.
-    withheld: Vec<Outstanding>,
+    withheld: Vec<PendingAckId>,
 }
 
 #[derive(Debug)]
@@ -27,12 +27,12 @@ struct Waiting {
     parts: usize,
 }
 
-impl Unaccepted {
+impl PendingAcks {
     /// The publisher is answered when this node and so many others have the message; and if
     /// this one is fenced, not before that is over.
     pub(super) fn add(&mut self, publisher: &mut Publisher, nodes: usize, is_fenced: bool) {
         self.last = self.last.wrapping_add(1);
-        let outstanding = Outstanding {
+        let outstanding = PendingAckId {
             place: self.all.vacant(),
             tenant: self.last,
         };
@@ -48,7 +48,7 @@ impl Unaccepted {
     }
 
     /// One more node has to accept them.
-    pub(super) fn add_part(&mut self, waiting: &[Outstanding]) {
+    pub(super) fn add_part(&mut self, waiting: &[PendingAckId]) {
         for outstanding in waiting {
             if let Some(waiting) = self.find(*outstanding) {
                 waiting.parts += 1;
@@ -57,7 +57,7 @@ impl Unaccepted {
     }
 
     /// Its publisher gets another answer, unless it has had one.
-    pub(super) fn forget(&mut self, outstanding: Outstanding) -> bool {
+    pub(super) fn forget(&mut self, outstanding: PendingAckId) -> bool {
         let is_there = self.find(outstanding).is_some();
         if is_there {
             self.all.remove(outstanding.place);
@@ -65,7 +65,7 @@ impl Unaccepted {
         is_there
     }
 
-    fn find(&mut self, outstanding: Outstanding) -> Option<&mut Waiting> {
+    fn find(&mut self, outstanding: PendingAckId) -> Option<&mut Waiting> {
         let waiting = self.all.get_mut(outstanding.place)?;
         (waiting.tenant == outstanding.tenant).then_some(waiting)
     }
@@ -73,13 +73,13 @@ impl Unaccepted {
 
 impl Reactor {
     /// Each of them has been accepted by one more.
-    pub(super) fn on_accepted(&mut self, accepted: Vec<Outstanding>) {
+    pub(super) fn on_accepted(&mut self, accepted: Vec<PendingAckId>) {
         for outstanding in accepted {
             self.on_part(outstanding);
         }
     }
 
-    pub(super) fn on_part(&mut self, outstanding: Outstanding) {
+    pub(super) fn on_part(&mut self, outstanding: PendingAckId) {
         let Some(waiting) = self.unaccepted.find(outstanding) else {
             return;
         };
@@ -117,7 +117,7 @@ impl Reactor {
     }
 
     /// Nobody can say that all have the message.
-    pub(super) fn refuse(&mut self, outstanding: Outstanding) {
+    pub(super) fn refuse(&mut self, outstanding: PendingAckId) {
         let waiting = self.unaccepted.find(outstanding);
         let Some(publisher) = waiting.map(|waiting| waiting.publisher) else {
             return;

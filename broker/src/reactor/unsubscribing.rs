@@ -9,7 +9,7 @@ use quorate_mqtt::reason::ReasonCode;
 use super::Reactor;
 use super::pending::PendingUnsubscribe;
 use super::subscribing::reason_codes;
-use crate::proposals::Purpose;
+use crate::proposals::Continuation;
 use crate::session_table::SessionKey;
 
 /// What a session has given up that the cluster keeps, and still has to forget: or else the client
@@ -101,7 +101,11 @@ impl Reactor {
             epoch: entry.epoch,
             filter: given_up.filter.clone(),
         };
-        self.ask_of_kept(given_up.session, command, Purpose::Unsubscription(given_up));
+        self.ask_of_kept(
+            given_up.session,
+            command,
+            Continuation::Unsubscription(given_up),
+        );
     }
 
     /// The cluster does not have one of its subscriptions any more.

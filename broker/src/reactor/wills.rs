@@ -9,12 +9,12 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will as KeptWill;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
-use quorate_mqtt::message::{Message, Passing, SessionNumber};
+use quorate_mqtt::message::{Message, MessageRef, SessionNumber};
 use quorate_mqtt::session::Will;
 
 use super::Reactor;
-use super::announcing::Announcement;
-use crate::proposals::Purpose;
+use super::announcing::ResyncItem;
+use crate::proposals::Continuation;
 use crate::session_table::{SessionEntry, SessionKey};
 
 /// A will, as the cluster knows it.
@@ -29,7 +29,7 @@ pub(crate) struct DueWill {
 /// What became due while its client was being claimed again: the cluster knows it under an
 /// epoch that this node does not know yet.
 #[derive(Debug)]
-pub(super) struct Belated {
+pub(super) struct DeferredRelease {
     session: SessionNumber,
     client: ClientId,
     will: Option<Arc<Message>>,
@@ -42,7 +42,7 @@ impl Reactor {
     pub(super) fn on_will(&mut self, session: SessionKey, message: Arc<Message>) {
         let entry = &mut self.sessions[session];
         if std::mem::take(&mut entry.has_kept_will) {
-            let left = Belated {
+            let left = DeferredRelease {
                 session: entry.session.number(),
                 client: entry.session.client_id().clone(),
                 will: Some(message),
@@ -69,7 +69,7 @@ impl Reactor {
             client: entry.session.client_id().clone(),
             epoch: entry.epoch,
         };
-        self.ask(take, Purpose::Nothing);
+        self.ask(take, Continuation::Nothing);
     }
 
     /// Gives up what the cluster has of a session that is over.
@@ -85,7 +85,7 @@ impl Reactor {
             // node has gone, another one does.
             return;
         }
-        let left = Belated {
+        let left = DeferredRelease {
             session: entry.session.number(),
             client: entry.session.client_id().clone(),
             will,
@@ -95,7 +95,7 @@ impl Reactor {
     }
 
     /// Later, if it is not known under which epoch.
-    fn settle_will(&mut self, left: Belated, epoch: Option<Epoch>) {
+    fn settle_will(&mut self, left: DeferredRelease, epoch: Option<Epoch>) {
         let Some(epoch) = epoch else {
             return self.belated.push(left);
         };
@@ -112,7 +112,7 @@ impl Reactor {
             let release = Command::Release { client, epoch };
             self.has_asked.set(true);
             let proposals = &self.shared.proposals;
-            proposals.add_with_cost(release, cost, self.number, Purpose::Nothing);
+            proposals.add_with_cost(release, cost, self.number, Continuation::Nothing);
         }
     }
 
@@ -132,7 +132,7 @@ impl Reactor {
             client: will.client.clone(),
             epoch: will.epoch,
         };
-        self.ask(take, Purpose::Will(Box::new(will)));
+        self.ask(take, Continuation::Will(Box::new(will)));
     }
 
     pub(super) fn on_will_answer(&mut self, will: Box<DueWill>, reply: Option<Reply>) {
@@ -141,7 +141,7 @@ impl Reactor {
                 tracing::debug!(client = %will.client, %rejection, "a will is not published here");
             }
             Some(_) => self.publish_will(&will.message),
-            None => self.announce_later(Announcement::Will(will)),
+            None => self.announce_later(ResyncItem::Will(will)),
         }
     }
 
@@ -165,8 +165,8 @@ impl Reactor {
         if self.shared.is_mutant(Mutant::WillNever) {
             return;
         } else if self.shared.is_mutant(Mutant::WillTwice) {
-            self.publish(&Passing::of(message), None, None);
+            self.publish(&MessageRef::of(message), None, None);
         }
-        self.publish(&Passing::of(message), None, None);
+        self.publish(&MessageRef::of(message), None, None);
     }
 }

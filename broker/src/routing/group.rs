@@ -6,14 +6,14 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use quorate_model::routing::affinity::RoutingKey;
-use quorate_model::stable_hash::ClientMark;
+use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::session::GroupNumber;
 
-use super::absence::Absence;
+use super::absence::RedispatchReason;
 use super::subscriber::Subscriber;
 use crate::config::SharedStrategy;
-use crate::seat::Seat;
+use crate::seat::SessionAddr;
 
 #[derive(Debug)]
 pub(super) struct Group {
@@ -64,9 +64,9 @@ pub(super) struct Choice<'a> {
     pub(super) strategy: SharedStrategy,
     pub(super) hash_seed: u64,
     pub(super) topic: &'a str,
-    pub(super) publisher: Option<ClientMark>,
+    pub(super) publisher: Option<ClientHash>,
     /// Who does not get it, if there is anybody else.
-    pub(super) gone: Option<(Seat, Absence)>,
+    pub(super) gone: Option<(SessionAddr, RedispatchReason)>,
 }
 
 impl Choice<'_> {
@@ -74,7 +74,10 @@ impl Choice<'_> {
     const fn is_refused(&self) -> bool {
         matches!(
             self.gone,
-            Some((_, Absence::Full { .. } | Absence::Unwilling { .. }))
+            Some((
+                _,
+                RedispatchReason::Full { .. } | RedispatchReason::Unwilling { .. }
+            ))
         )
     }
 }
@@ -103,7 +106,7 @@ impl Group {
     }
 
     /// Says whether nobody is left.
-    pub(super) fn remove(&mut self, seat: Seat) -> bool {
+    pub(super) fn remove(&mut self, seat: SessionAddr) -> bool {
         if let Some(at) = self.place_of(seat) {
             self.members.remove(at);
             let next = self.next.get_mut();
@@ -114,7 +117,7 @@ impl Group {
         self.members.is_empty()
     }
 
-    pub(super) fn set_connected(&self, seat: Seat, is_connected: bool) {
+    pub(super) fn set_connected(&self, seat: SessionAddr, is_connected: bool) {
         if let Some(at) = self.place_of(seat) {
             let member = &self.members[at];
             member.is_connected.store(is_connected, Ordering::Relaxed);
@@ -122,7 +125,7 @@ impl Group {
     }
 
     /// Whether messages wait for a member. It has just taken one, or got the first that waits.
-    pub(super) fn set_behind(&self, seat: Seat, is_behind: bool) {
+    pub(super) fn set_behind(&self, seat: SessionAddr, is_behind: bool) {
         if let Some(at) = self.place_of(seat) {
             let waiting = u32::from(is_behind);
             self.members[at].waiting.store(waiting, Ordering::Relaxed);
@@ -138,7 +141,7 @@ impl Group {
         members.any(|member| member.is_there() && member.waiting() == 0)
     }
 
-    fn place_of(&self, seat: Seat) -> Option<usize> {
+    fn place_of(&self, seat: SessionAddr) -> Option<usize> {
         self.members
             .iter()
             .position(|each| each.subscriber.seat == seat)

@@ -16,24 +16,24 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU64;
 
-pub(crate) use absence::Absence;
+pub(crate) use absence::RedispatchReason;
 use group::{Choice, Group, Member};
 use pattern::Pattern;
 use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
-use quorate_model::stable_hash::ClientMark;
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::{FilterIndex, MatchCache};
-use quorate_mqtt::message::{Passing, SessionNumber};
+use quorate_mqtt::message::{MessageRef, SessionNumber};
 use quorate_mqtt::session::GroupNumber;
 pub(crate) use routed::{MemberElsewhere, Routed};
 pub(crate) use subscriber::Subscriber;
 pub(crate) use target::Target;
 
 use crate::config::SharedStrategy;
-use crate::places::Places;
-use crate::seat::{ReactorNumber, Seat};
+use crate::places::Slab;
+use crate::seat::{ReactorNumber, SessionAddr};
 use crate::session_table::{SessionKey, SessionTable};
 
 /// How many topics a reactor remembers with the patterns that they matched.
@@ -50,7 +50,7 @@ pub(crate) struct Router {
     /// Whether sessions get messages of QoS 0 out of the message log as well.
     keeps_qos_0: bool,
     index: FilterIndex<PatternKey>,
-    patterns: Places<Pattern>,
+    patterns: Slab<Pattern>,
     /// Where the groups are that exist, and what they share.
     groups: BTreeMap<GroupNumber, (PatternKey, TopicFilter)>,
     /// The last that came to their end: other nodes may have members for what they left behind.
@@ -71,7 +71,7 @@ pub(crate) enum Groups<'a> {
 /// Where a message of the message log has come from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogOrigin {
-    pub(crate) publisher: Option<ClientMark>,
+    pub(crate) publisher: Option<ClientHash>,
     /// How far the view of its node was.
     pub(crate) view: Revision,
 }
@@ -103,7 +103,7 @@ impl Router {
             strategy,
             keeps_qos_0,
             index: FilterIndex::new(hash_seed),
-            patterns: Places::new(),
+            patterns: Slab::new(),
             groups: BTreeMap::new(),
             ended_groups: VecDeque::new(),
             last_group: NonZeroU64::MIN,
@@ -156,7 +156,7 @@ impl Router {
     }
 
     /// Says whether nobody is left for whom this node has to have a route.
-    pub(crate) fn unsubscribe(&mut self, seat: Seat, filter: &TopicFilter) -> bool {
+    pub(crate) fn unsubscribe(&mut self, seat: SessionAddr, filter: &TopicFilter) -> bool {
         let Some(key) = self.index.get(filter.pattern()).copied() else {
             return false;
         };
@@ -187,7 +187,12 @@ impl Router {
     }
 
     /// Says of a member of a group whether its client is there.
-    pub(crate) fn set_connected(&self, seat: Seat, filter: &TopicFilter, is_connected: bool) {
+    pub(crate) fn set_connected(
+        &self,
+        seat: SessionAddr,
+        filter: &TopicFilter,
+        is_connected: bool,
+    ) {
         if let Some(group) = self.group_of(filter) {
             group.set_connected(seat, is_connected);
             group.set_behind(seat, false);
@@ -195,7 +200,7 @@ impl Router {
     }
 
     /// Says whether messages wait for a member of a group, which has just taken one or got the first.
-    pub(crate) fn set_behind(&self, seat: Seat, filter: &TopicFilter, is_behind: bool) {
+    pub(crate) fn set_behind(&self, seat: SessionAddr, filter: &TopicFilter, is_behind: bool) {
         if let Some(group) = self.group_of(filter) {
             group.set_behind(seat, is_behind);
         }
@@ -220,14 +225,19 @@ impl Router {
     }
 
     /// Whether the session gets what the filter matches out of the message log.
-    pub(crate) fn is_logged(&self, seat: Seat, filter: &TopicFilter) -> bool {
+    pub(crate) fn is_logged(&self, seat: SessionAddr, filter: &TopicFilter) -> bool {
         let key = self.index.get(filter.pattern());
         let subscriber = key.and_then(|key| self.patterns[key.0].subscribers().get(seat));
         filter.share_group().is_none() && subscriber.is_some_and(Subscriber::is_logged)
     }
 
     /// Whether the session receives messages on this topic from the message log.
-    pub(crate) fn reads_from_log(&self, seat: Seat, topic: &str, cache: &mut RouterCache) -> bool {
+    pub(crate) fn reads_from_log(
+        &self,
+        seat: SessionAddr,
+        topic: &str,
+        cache: &mut RouterCache,
+    ) -> bool {
         let matching = cache.matches(&self.index, topic).iter();
         let mut own = matching.filter_map(|key| self.patterns[key.0].subscribers().get(seat));
         own.any(Subscriber::is_logged)
@@ -242,7 +252,7 @@ impl Router {
     /// of its sessions, the reactors that have others, and somebody of each group.
     pub(crate) fn route(
         &self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         groups: Groups<'_>,
         here: ReactorNumber,
         cache: &mut RouterCache,
@@ -279,7 +289,7 @@ impl Router {
     }
 
     /// Leaves out who gets the message out of the log.
-    fn leave_to_log(&self, message: &Passing<'_>, routed: &mut Routed) {
+    fn leave_to_log(&self, message: &MessageRef<'_>, routed: &mut Routed) {
         if self.is_for_log(message.traits.qos) {
             routed.targets.retain(|target| !target.is_logged);
         }
@@ -289,7 +299,7 @@ impl Router {
     /// far as its publisher's node knew.
     pub(crate) fn read(
         &self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         origin: LogOrigin,
         here: ReactorNumber,
         cache: &mut RouterCache,
@@ -301,7 +311,7 @@ impl Router {
         // One that has begun later may have company that has not.
         routed.targets.retain(|target| {
             target.is_logged && {
-                let seat = Seat {
+                let seat = SessionAddr {
                     reactor: here,
                     session: target.session,
                 };
@@ -314,14 +324,14 @@ impl Router {
     /// Like [`Self::read`], restricted to the sessions that are keys of `readers`.
     pub(crate) fn read_among<V>(
         &self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         origin: LogOrigin,
         (here, readers): (ReactorNumber, &BTreeMap<SessionKey, V>),
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
         routed: &mut Routed,
     ) {
-        let seat = |session| Seat {
+        let seat = |session| SessionAddr {
             reactor: here,
             session,
         };
@@ -351,14 +361,14 @@ impl Router {
     fn is_meant(
         &self,
         matching: &[PatternKey],
-        seat: Seat,
+        seat: SessionAddr,
         origin: LogOrigin,
         client: &ClientId,
     ) -> bool {
         let mut subscribers = matching
             .iter()
             .filter_map(|key| self.patterns[key.0].subscribers().get(seat));
-        let is_own = || origin.publisher == Some(ClientMark::of(client));
+        let is_own = || origin.publisher == Some(ClientHash::of(client));
         subscribers.any(|subscriber| {
             subscriber.is_meant(origin.view) && !(subscriber.options.no_local && is_own())
         })
@@ -366,7 +376,7 @@ impl Router {
 
     fn find_here(
         &self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         here: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
@@ -386,7 +396,7 @@ impl Router {
     /// `here`, and no groups, for which that one has chosen.
     pub(crate) fn route_handed_over(
         &self,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         here: ReactorNumber,
         cache: &mut RouterCache,
         sessions: &mut SessionTable,
@@ -400,9 +410,9 @@ impl Router {
     pub(crate) fn heir(
         &self,
         group: GroupNumber,
-        gone: Seat,
-        why: Absence,
-        message: &Passing<'_>,
+        gone: SessionAddr,
+        why: RedispatchReason,
+        message: &MessageRef<'_>,
         here: ReactorNumber,
         routed: &mut Routed,
     ) {
@@ -410,10 +420,10 @@ impl Router {
         if let Some(group) = self.group(group)
             && let Some(member) = group.choose(&choice)
             && match why {
-                Absence::Away { .. } | Absence::Unwilling { .. } => {
+                RedispatchReason::Away { .. } | RedispatchReason::Unwilling { .. } => {
                     member.subscriber.seat != gone && member.is_there()
                 }
-                Absence::Full { .. } => member.subscriber.seat != gone,
+                RedispatchReason::Full { .. } => member.subscriber.seat != gone,
             }
         {
             routed.add_member(member, group.number, here);
@@ -459,7 +469,7 @@ impl Router {
     pub(crate) fn route_to_group(
         &self,
         number: GroupNumber,
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         here: ReactorNumber,
         routed: &mut Routed,
     ) {
@@ -477,7 +487,11 @@ impl Router {
         groups.find(|group| group.number == number)
     }
 
-    fn choice<'a>(&self, message: &Passing<'a>, gone: Option<(Seat, Absence)>) -> Choice<'a> {
+    fn choice<'a>(
+        &self,
+        message: &MessageRef<'a>,
+        gone: Option<(SessionAddr, RedispatchReason)>,
+    ) -> Choice<'a> {
         Choice {
             strategy: self.strategy,
             hash_seed: self.hash_seed,

@@ -4,7 +4,7 @@ use quorate_mqtt::session::GroupNumber;
 
 use super::group::{Group, Member};
 use super::subscriber::{Subscriber, Subscribers};
-use crate::seat::Seat;
+use crate::seat::SessionAddr;
 
 #[derive(Debug, Default)]
 pub(super) struct Pattern {
@@ -43,7 +43,7 @@ impl Pattern {
         before
     }
 
-    pub(super) fn remove(&mut self, seat: Seat) {
+    pub(super) fn remove(&mut self, seat: SessionAddr) {
         let removed = self.subscribers.remove(seat);
         self.live -= u32::from(removed.is_some_and(|removed| !removed.is_logged()));
     }
@@ -68,7 +68,7 @@ impl Pattern {
     }
 
     /// Says which group has come to its end by that.
-    pub(super) fn leave(&mut self, name: &str, seat: Seat) -> Option<GroupNumber> {
+    pub(super) fn leave(&mut self, name: &str, seat: SessionAddr) -> Option<GroupNumber> {
         let groups = &mut self.groups.as_mut()?.all;
         let at = groups.iter().position(|group| &*group.name == name)?;
         if !groups[at].remove(seat) {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_model::stable_hash::ClientMark;
-use quorate_mqtt::message::{Passing, SessionNumber};
-use quorate_mqtt::session::{GroupNumber, Loan};
+use quorate_model::stable_hash::ClientHash;
+use quorate_mqtt::message::{MessageRef, SessionNumber};
+use quorate_mqtt::session::{DeliveryLease, GroupNumber};
 
 use super::group::Member;
 use super::subscriber::Subscriber;
@@ -41,7 +41,7 @@ impl Routed {
     pub(super) fn add(
         &mut self,
         subscribers: &[Subscriber],
-        message: &Passing<'_>,
+        message: &MessageRef<'_>,
         mark: Option<u32>,
         sessions: &mut SessionTable,
     ) {
@@ -49,7 +49,7 @@ impl Routed {
         for subscriber in subscribers {
             let session = subscriber.seat.session;
             if subscriber.options.no_local
-                && publisher == Some(ClientMark::of(sessions[session].session.client_id()))
+                && publisher == Some(ClientHash::of(sessions[session].session.client_id()))
             {
                 continue;
             }
@@ -62,7 +62,7 @@ impl Routed {
     }
 
     /// They have the message only for a while.
-    pub(crate) fn lend(&mut self, loan: &Arc<Loan>) {
+    pub(crate) fn lend(&mut self, loan: &Arc<DeliveryLease>) {
         let elsewhere = self.members.iter_mut().map(|member| &mut member.target);
         for target in self.targets.iter_mut().chain(elsewhere) {
             target.loan = Some(Arc::clone(loan));

@@ -5,12 +5,12 @@ use std::num::NonZeroU32;
 use quorate_model::ids::Revision;
 use quorate_mqtt::packet::SubscriptionOptions;
 
-use crate::seat::{ReactorNumber, Seat};
+use crate::seat::{ReactorNumber, SessionAddr};
 
 /// One session's subscription to one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Subscriber {
-    pub(crate) seat: Seat,
+    pub(crate) seat: SessionAddr,
     pub(crate) subscription_id: Option<NonZeroU32>,
     pub(crate) options: SubscriptionOptions,
     /// After which entry its messages come out of the message log, those of QoS 0 excepted.
@@ -66,7 +66,7 @@ impl Subscribers {
         })
     }
 
-    pub(super) fn get_mut(&mut self, seat: Seat) -> Option<&mut Subscriber> {
+    pub(super) fn get_mut(&mut self, seat: SessionAddr) -> Option<&mut Subscriber> {
         match self {
             Self::One(present) if present.seat == seat => Some(present),
             Self::Nobody | Self::One(_) => None,
@@ -77,7 +77,7 @@ impl Subscribers {
         }
     }
 
-    pub(super) fn get(&self, seat: Seat) -> Option<&Subscriber> {
+    pub(super) fn get(&self, seat: SessionAddr) -> Option<&Subscriber> {
         let all = self.as_slice();
         all.get(all.binary_search_by_key(&seat, key).ok()?)
     }
@@ -102,7 +102,7 @@ impl Subscribers {
         None
     }
 
-    pub(super) fn remove(&mut self, seat: Seat) -> Option<Subscriber> {
+    pub(super) fn remove(&mut self, seat: SessionAddr) -> Option<Subscriber> {
         let removed = *self.get(seat)?;
         match self {
             Self::Nobody | Self::One(_) => *self = Self::Nobody,
@@ -119,6 +119,6 @@ impl Subscribers {
     }
 }
 
-const fn key(subscriber: &Subscriber) -> Seat {
+const fn key(subscriber: &Subscriber) -> SessionAddr {
     subscriber.seat
 }

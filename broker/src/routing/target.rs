@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::session::{GroupNumber, Loan};
+use quorate_mqtt::session::{DeliveryLease, GroupNumber};
 
 use super::subscriber::Subscriber;
 use crate::session_table::SessionKey;
@@ -24,7 +24,7 @@ pub(crate) struct Target {
     /// How many members of the group could not take it.
     pub(crate) tried: u8,
     /// Present if the group has the message out of the message log.
-    pub(crate) loan: Option<Arc<Loan>>,
+    pub(crate) loan: Option<Arc<DeliveryLease>>,
 }
 
 impl Target {

@@ -6,10 +6,10 @@ use quorate_model::ids::{Epoch, Revision};
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::message::Traits;
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::message::MessageMeta;
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::packet::{Connect, SubscriptionOptions};
-use quorate_mqtt::session::{Opening, Session};
+use quorate_mqtt::session::{ConnectParams, Session};
 use quorate_mqtt::version::Version;
 
 use super::*;
@@ -39,8 +39,8 @@ impl World {
         let id = format!("client{number}");
         let connect = Connect::new(Version::V5, &id);
         let fresh = || ClientId::new("fresh").unwrap();
-        let opening = Opening::negotiate(&connect, &Limits::default(), fresh).unwrap();
-        let now = Moment::from_millis(1);
+        let opening = ConnectParams::negotiate(&connect, &Limits::default(), fresh).unwrap();
+        let now = MonotonicTime::from_millis(1);
         let session = Session::open(opening, SessionNumber(number), now);
         self.sessions
             .insert(session, Epoch::new(Revision::new(number)), None)
@@ -104,25 +104,25 @@ impl World {
     }
 }
 
-fn message(topic: &str, publisher: Option<u64>) -> Passing<'_> {
-    let traits = Traits {
+fn message(topic: &str, publisher: Option<u64>) -> MessageRef<'_> {
+    let traits = MessageMeta {
         qos: QoS::ExactlyOnce,
         retain: false,
-        expires: Moment::NEVER,
+        expires: MonotonicTime::NEVER,
         publisher: publisher
-            .map(|number| ClientMark::of(&ClientId::new(format!("client{number}")).unwrap())),
+            .map(|number| ClientHash::of(&ClientId::new(format!("client{number}")).unwrap())),
     };
-    Passing::new(traits, topic, &[], b"")
+    MessageRef::new(traits, topic, &[], b"")
 }
 
-fn here(session: SessionKey) -> Seat {
+fn here(session: SessionKey) -> SessionAddr {
     let reactor = HERE;
-    Seat { reactor, session }
+    SessionAddr { reactor, session }
 }
 
-fn elsewhere(session: SessionKey) -> Seat {
+fn elsewhere(session: SessionKey) -> SessionAddr {
     let reactor = ELSEWHERE;
-    Seat { reactor, session }
+    SessionAddr { reactor, session }
 }
 
 fn filter(text: &str) -> TopicFilter {
@@ -321,7 +321,7 @@ fn all_members_are_asked_for_a_message_that_one_does_not_take() {
         let mut asked = vec![last];
         for tried in 1..4 {
             let mut routed = Routed::default();
-            let why = Absence::Full { tried };
+            let why = RedispatchReason::Full { tried };
             let router = &world.router;
             router.heir(
                 group,
@@ -347,7 +347,7 @@ fn an_heir_is_somebody_else_if_there_is_anybody() {
     let (one, other) = (world.session(1), world.session(2));
     world.subscribe(one, "$share/g/t", at(QoS::AtLeastOnce));
     let group = world.targets("t", 9)[0].group.unwrap();
-    let heir = |world: &World, why: Absence| {
+    let heir = |world: &World, why: RedispatchReason| {
         let mut routed = Routed::default();
         let message = message("t", None);
         let router = &world.router;
@@ -357,8 +357,8 @@ fn an_heir_is_somebody_else_if_there_is_anybody() {
             .first()
             .map(|heir| (heir.session, heir.tried))
     };
-    let away = Absence::Away { tried: 1 };
-    let full = Absence::Full { tried: 1 };
+    let away = RedispatchReason::Away { tried: 1 };
+    let full = RedispatchReason::Full { tried: 1 };
     assert_eq!((heir(&world, away), heir(&world, full)), (None, None));
     let shared = filter("$share/g/t");
     world.subscribe(other, "$share/g/t", at(QoS::AtLeastOnce));
@@ -367,7 +367,7 @@ fn an_heir_is_somebody_else_if_there_is_anybody() {
     world.router.set_connected(here(other), &shared, false);
     assert_eq!(heir(&world, away), None);
     assert_eq!(heir(&world, full), Some((other, 1)));
-    assert_eq!(heir(&world, Absence::Unwilling { tried: 1 }), None);
+    assert_eq!(heir(&world, RedispatchReason::Unwilling { tried: 1 }), None);
     assert!(world.router.is_attended(group));
     world.router.set_connected(here(one), &shared, false);
     assert!(!world.router.is_attended(group));

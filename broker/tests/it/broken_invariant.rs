@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_broker::{Broker, ControlPlane, Decided, Done, Patience};
+use quorate_broker::{Broker, Committed, ControlPlane, ProposalCallback, VisibilityWait};
 use quorate_model::ids::Revision;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -13,7 +13,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::{Client, TestBroker};
 
-const NOTHING: Decided = Decided {
+const NOTHING: Committed = Committed {
     revision: Revision::new(1),
     replies: Vec::new(),
 };
@@ -25,7 +25,7 @@ struct Forgetful {
 }
 
 impl ControlPlane for Forgetful {
-    fn propose(&self, _: Vec<Command>, done: Done) {
+    fn propose(&self, _: Vec<Command>, done: ProposalCallback) {
         match self.on_its_own_thread {
             true => drop(std::thread::spawn(|| done(Ok(NOTHING)))),
             false => done(Ok(NOTHING)),
@@ -34,7 +34,7 @@ impl ControlPlane for Forgetful {
 
     fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
 
-    fn when_heeded(&self, _: Revision, _: Patience, then: Box<dyn FnOnce(bool) + Send>) {
+    fn when_heeded(&self, _: Revision, _: VisibilityWait, then: Box<dyn FnOnce(bool) + Send>) {
         then(true);
     }
 }

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use network::{Blueprint, SECOND, authority, name};
-use quorate_broker::{Broker, ControlPlane, Neighbours, Patience, Tenure};
+use quorate_broker::{Broker, ControlPlane, Peers, ServingLease, VisibilityWait};
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::ids::{Incarnation, NodeId};
-use quorate_model::retained::{Message, QoS, RetainedBound};
+use quorate_model::retained::{Message, QoS, RetainedQuota};
 use quorate_model::state::change::Change;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -24,13 +24,14 @@ use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 use quorate_transport::{
-    Authority, Caller, Courier, FlowReceiver, FlowSender, KnownPeer, Serve, Service, hand_over,
+    Caller, CertificateAuthority, ForwardHandler, KnownPeer, OneWayReceiver, OneWaySender, Serve,
+    Service, hand_over,
 };
 use tokio::time::Instant;
 
 use crate::support::{Client, LocalPlane, PATIENCE, TestBroker, id, message};
 
-struct Host(Neighbours);
+struct Host(Peers);
 
 impl Serve for Host {
     fn serve(&self, _: Caller, _: Service, _: Bytes) -> BoxFuture<'static, Bytes> {
@@ -41,7 +42,7 @@ impl Serve for Host {
         &self,
         from: KnownPeer,
         service: Service,
-        flow: FlowReceiver,
+        flow: OneWayReceiver,
     ) -> BoxFuture<'static, ()> {
         hand_over(Arc::new(self.0.clone()), from, service, flow).boxed()
     }
@@ -90,19 +91,19 @@ fn batch(number: u64, topic: &str, payload: &[u8]) -> Vec<u8> {
 /// It sees by itself that its lease is over, however long it has stood still.
 #[test]
 fn a_node_whose_tenure_is_over_acknowledges_nothing() {
-    let neighbours = Neighbours::default();
+    let neighbours = Peers::default();
     let plane = Arc::new(LocalPlane::new());
     let broker = Broker::start_among(TestBroker::config(), plane, neighbours.clone()).unwrap();
     let mut client = Client::open(broker.addresses()[0], Version::V5);
     client.connect(&Connect::new(Version::V5, "c"));
     let publish = message("t", QoS::AtLeastOnce, b"x");
-    neighbours.serve(Tenure::Until(Instant::now() + 60 * SECOND));
+    neighbours.serve(ServingLease::Until(Instant::now() + 60 * SECOND));
     client.publish(&publish);
-    neighbours.serve(Tenure::Until(Instant::now() + SECOND / 5));
+    neighbours.serve(ServingLease::Until(Instant::now() + SECOND / 5));
     std::thread::sleep(SECOND / 4);
     client.send(&Packet::Publish(publish.clone()));
     client.expect_silence();
-    neighbours.serve(Tenure::Until(Instant::now() + 60 * SECOND));
+    neighbours.serve(ServingLease::Until(Instant::now() + 60 * SECOND));
     assert!(matches!(client.receive().packet(), Packet::PubAck(_)));
     client.publish(&publish);
     drop(client);
@@ -112,7 +113,7 @@ fn a_node_whose_tenure_is_over_acknowledges_nothing() {
 /// Its client may be at another node by then, and have them from there.
 #[test]
 fn a_node_whose_tenure_is_over_hands_out_nothing_that_is_kept() {
-    let (neighbours, plane) = (Neighbours::default(), Arc::new(LocalPlane::new()));
+    let (neighbours, plane) = (Peers::default(), Arc::new(LocalPlane::new()));
     let config = TestBroker::config();
     let broker = Broker::start_among(config, plane.clone(), neighbours.clone()).unwrap();
     plane.keep_messages();
@@ -126,10 +127,10 @@ fn a_node_whose_tenure_is_over_hands_out_nothing_that_is_kept() {
     reader.subscribe_to("t", QoS::AtLeastOnce);
     writer.publish(&message("t", QoS::AtLeastOnce, b"before"));
     reader.take_message("t", b"before");
-    neighbours.serve(Tenure::Over);
+    neighbours.serve(ServingLease::Over);
     writer.send(&Packet::Publish(message("t", QoS::AtLeastOnce, b"kept")));
     reader.expect_silence();
-    neighbours.serve(Tenure::Lasting);
+    neighbours.serve(ServingLease::Lasting);
     reader.take_message("t", b"kept");
     assert!(matches!(writer.receive().packet(), Packet::PubAck(_)));
     drop((reader, writer));
@@ -140,7 +141,7 @@ fn a_node_whose_tenure_is_over_hands_out_nothing_that_is_kept() {
 /// waits for the answer, but not for that to a ping.
 #[test]
 fn a_node_whose_tenure_is_over_grants_no_subscription_and_hears_its_clients() {
-    let (neighbours, plane) = (Neighbours::default(), Arc::new(LocalPlane::new()));
+    let (neighbours, plane) = (Peers::default(), Arc::new(LocalPlane::new()));
     let broker = TestBroker::config();
     let broker = Broker::start_among(broker, plane.clone(), neighbours.clone()).unwrap();
     let [mut first, mut second] = ["first", "second"].map(|id| {
@@ -149,7 +150,7 @@ fn a_node_whose_tenure_is_over_grants_no_subscription_and_hears_its_clients() {
         client
     });
     first.subscribe_to("t", QoS::ExactlyOnce);
-    neighbours.serve(Tenure::Over);
+    neighbours.serve(ServingLease::Over);
     plane.hold_back();
     let options = SubscriptionOptions::of_qos(QoS::AtMostOnce);
     second.ask_for(1, &[("t", options)]);
@@ -169,7 +170,7 @@ fn a_node_whose_tenure_is_over_grants_no_subscription_and_hears_its_clients() {
     second.expect_silence();
     first.expect_message("t", b"at once");
     first.expect_silence();
-    neighbours.serve(Tenure::Lasting);
+    neighbours.serve(ServingLease::Lasting);
     first.take_message("t", b"parked");
     first.take_message("t", b"after it");
     second.expect_message("t", b"parked");
@@ -191,7 +192,10 @@ async fn all_have_heard_of_a_subscription_that_messages_are_kept_for() {
     hood.plane.take_waits();
     client.subscribe_to("t", QoS::AtLeastOnce);
     let waits = hood.plane.take_waits();
-    assert!(matches!(waits[..], [(_, Patience::Lasting)]), "{waits:?}");
+    assert!(
+        matches!(waits[..], [(_, VisibilityWait::Lasting)]),
+        "{waits:?}"
+    );
     client.subscribe_to("u", QoS::AtMostOnce);
     hood.plane.take_waits();
     // Whoever asks again is told as soon as all have heard of the first time.
@@ -203,13 +207,13 @@ async fn all_have_heard_of_a_subscription_that_messages_are_kept_for() {
 struct Neighbourhood {
     broker: Broker,
     plane: Arc<LocalPlane>,
-    authority: Authority,
+    authority: CertificateAuthority,
     host: network::Node,
 }
 
 impl Neighbourhood {
     fn start() -> Self {
-        let neighbours = Neighbours::default();
+        let neighbours = Peers::default();
         let plane = Arc::new(LocalPlane::new());
         let config = TestBroker::config();
         let broker = Broker::start_among(config, plane.clone(), neighbours.clone()).unwrap();
@@ -253,7 +257,7 @@ impl Neighbourhood {
     }
 }
 
-async fn open(from: &network::Node) -> FlowSender {
+async fn open(from: &network::Node) -> OneWaySender {
     let flow = from
         .transport
         .open_flow(NodeId::new(1), Service::Messages, PATIENCE);
@@ -286,7 +290,7 @@ async fn what_another_node_has_retained_is_waited_for() {
             properties: Vec::new(),
             expires: None,
         },
-        within: RetainedBound {
+        within: RetainedQuota {
             messages: 1,
             bytes: 1_000,
         },

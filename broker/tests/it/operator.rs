@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use quorate_broker::ControlPlane;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::ids::Timestamp;
-use quorate_model::retained::{QoS, RetainedBound};
+use quorate_model::retained::{QoS, RetainedQuota};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
@@ -33,7 +33,7 @@ fn publish(client: &mut Client, publish: &Publish<'_>) -> ReasonCode {
 }
 
 fn keeping(messages: u32, bytes: u64) -> TestBroker {
-    TestBroker::configured(|config| config.retained_bound = RetainedBound { messages, bytes })
+    TestBroker::configured(|config| config.retained_bound = RetainedQuota { messages, bytes })
 }
 
 fn retained(broker: &TestBroker) -> usize {

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use quinn::TransportConfig;
-use quorate_broker::{Carrier, TlsVersion};
+use quorate_broker::{ListenerTransport, TlsVersion};
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{
@@ -24,7 +24,7 @@ const SUBSCRIBE_PACKET_ID: u16 = 9;
 const BACKLOG_PACKETS: u16 = 1_024;
 
 /// Uses one reactor, so `expect_silence` (a ping round trip) proves that nothing is in transit.
-fn broker_on(carrier: Carrier) -> TestBroker {
+fn broker_on(carrier: ListenerTransport) -> TestBroker {
     let broker = TestBroker::configured(|config| {
         config.threads = 1;
         config.listeners.push(listener(carrier));
@@ -34,7 +34,7 @@ fn broker_on(carrier: Carrier) -> TestBroker {
 }
 
 fn broker() -> TestBroker {
-    broker_on(Carrier::TCP)
+    broker_on(ListenerTransport::TCP)
 }
 
 fn requester(is_persistent: bool) -> Connect<'static> {
@@ -218,7 +218,7 @@ fn disconnect_keeps_waiting_publish_over_quic() {
     let authority = Authority::make();
     let mut tls = authority.server();
     tls.min_version = TlsVersion::V1_3;
-    let broker = broker_on(Carrier::Quic { tls });
+    let broker = broker_on(ListenerTransport::Quic { tls });
     let tls = authority.client_with(&[&rustls::version::TLS13], None, &["mqtt"]);
     let address = broker.broker().addresses()[1];
     let quic = QuicClient::open(address, &tls, TransportConfig::default()).unwrap();
@@ -378,9 +378,9 @@ fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
 
 #[test]
 fn reset_connection_does_not_outlive_its_client_on_a_rate_limited_listener() {
-    let mut limited = listener(Carrier::TCP);
+    let mut limited = listener(ListenerTransport::TCP);
     limited.max_messages_rate = NonZeroU32::new(10);
-    let broker = TestBroker::on(vec![listener(Carrier::TCP), limited]);
+    let broker = TestBroker::on(vec![listener(ListenerTransport::TCP), limited]);
     let mut responder = responder(&broker);
     let mut client = Client::open(broker.broker().addresses()[1], Version::V5);
     client.connect(&requester(false));

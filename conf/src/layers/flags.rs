@@ -2,7 +2,7 @@ use toml::de::{DeTable, DeValue};
 
 use crate::origin::Origin;
 use crate::problem::Problem;
-use crate::schema::{self, Place, Shape};
+use crate::schema::{self, Place, ValueType};
 use crate::setting::{Layer, lenient};
 use crate::unknown::{section_as_key, unknown};
 
@@ -40,7 +40,7 @@ fn read_flag(layer: &mut Layer, set: &str) -> Result<(), Problem> {
         Place::Section => return Err(section_as_key(&path, &origin)),
         Place::Nowhere => match path.split_last() {
             Some((entry, table)) if is_table(table) => {
-                let value = lenient(Shape::Text, text);
+                let value = lenient(ValueType::Text, text);
                 layer.set_entry(&table.join("."), entry, &value, origin);
             }
             _ => return Err(unknown(&path, &origin)),
@@ -50,7 +50,7 @@ fn read_flag(layer: &mut Layer, set: &str) -> Result<(), Problem> {
 }
 
 fn is_table(path: &[&str]) -> bool {
-    matches!(schema::place(path), Place::Key(key) if key.shape == Shape::Table)
+    matches!(schema::place(path), Place::Key(key) if key.shape == ValueType::Table)
 }
 
 /// The parts of `transport.dial."core2@127.0.0.1"`: TOML knows how keys are

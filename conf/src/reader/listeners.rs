@@ -8,7 +8,7 @@ use super::text::{
     count, duration, file_path, size, socket_address, switch, unknown_value, unless_off, word,
 };
 use crate::byte_size::ByteSize;
-use crate::listener_config::{Carrier, ListenerConfig, WebSocketConfig};
+use crate::listener_config::{ListenerConfig, ListenerTransport, WebSocketConfig};
 use crate::listener_id::{ListenerId, ListenerKind, ListenerName};
 use crate::listener_tls::{ClientCertificates, ListenerTls, TlsVersion};
 use crate::listeners_config::ListenersConfig;
@@ -102,15 +102,15 @@ impl Reader<'_> {
         kind: ListenerKind,
         keys: &Keys,
         mqtt: Option<&MqttConfig>,
-    ) -> Option<Carrier> {
+    ) -> Option<ListenerTransport> {
         if kind == ListenerKind::Quic {
             let tls = self.listener_tls(keys, Some(TlsVersion::V1_3))?;
-            return Some(Carrier::Quic { tls });
+            return Some(ListenerTransport::Quic { tls });
         }
         let proxy_protocol = self.required(&keys.key("proxy_protocol"), switch);
         let tls = kind.has_tls().then(|| self.listener_tls(keys, None));
         let websocket = kind.has_websocket().then(|| self.websocket(keys, mqtt));
-        Some(Carrier::Stream {
+        Some(ListenerTransport::Stream {
             proxy_protocol: proxy_protocol?,
             tls: all_or_none(tls)?,
             websocket: all_or_none(websocket)?,

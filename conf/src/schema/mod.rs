@@ -18,14 +18,14 @@ pub(crate) struct Section {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Key {
     pub(crate) name: &'static str,
-    pub(crate) shape: Shape,
+    pub(crate) shape: ValueType,
     /// As it would be written in the environment.
     pub(crate) default: Option<&'static str>,
 }
 
 /// What is written on the right of the `=`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum ValueType {
     Text,
     /// A number, or a word in place of one, as `off`.
     Number,

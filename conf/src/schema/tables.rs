@@ -1,4 +1,4 @@
-use super::{Key, Section, Shape};
+use super::{Key, Section, ValueType};
 
 pub(crate) const SECTIONS: [Section; 20] = [
     section("node", &[&NODE]),
@@ -41,7 +41,7 @@ pub(crate) const SECTIONS: [Section; 20] = [
 
 const NODE: [Key; 5] = [
     text("name", Some("quorate@127.0.0.1")),
-    key("roles", Shape::List, Some("core,replicant")),
+    key("roles", ValueType::List, Some("core,replicant")),
     text("data_dir", Some("quorate-data")),
     text("cookie", None),
     text("token", None),
@@ -58,25 +58,25 @@ const CLUSTER: [Key; 8] = [
     text("timing", Some("default")),
 ];
 
-const STATIC: [Key; 1] = [key("seeds", Shape::List, None)];
+const STATIC: [Key; 1] = [key("seeds", ValueType::List, None)];
 
 const DNS: [Key; 4] = [
     text("name", None),
     text("record_type", Some("a")),
     number("port", Some("4370")),
-    key("servers", Shape::List, None),
+    key("servers", ValueType::List, None),
 ];
 
 const MCAST: [Key; 5] = [
     text("addr", Some("239.192.0.1")),
-    key("ports", Shape::Numbers, Some("4369,4370")),
+    key("ports", ValueType::Numbers, Some("4369,4370")),
     text("iface", Some("0.0.0.0")),
     number("ttl", Some("1")),
     switch("loop", "true"),
 ];
 
 const ETCD: [Key; 8] = [
-    key("server", Shape::List, Some("http://127.0.0.1:2379")),
+    key("server", ValueType::List, Some("http://127.0.0.1:2379")),
     text("prefix", Some("quorate")),
     text("node_ttl", Some("1m")),
     text("user", None),
@@ -109,7 +109,7 @@ const TRANSPORT: [Key; 6] = [
     text("ca", None),
     text("cert", None),
     text("key", None),
-    key("dial", Shape::Table, None),
+    key("dial", ValueType::Table, None),
 ];
 
 const BROKER: [Key; 1] = [number("threads", Some("auto"))];
@@ -202,7 +202,7 @@ const fn section(path: &'static str, groups: &'static [&'static [Key]]) -> Secti
     Section { path, groups }
 }
 
-const fn key(name: &'static str, shape: Shape, default: Option<&'static str>) -> Key {
+const fn key(name: &'static str, shape: ValueType, default: Option<&'static str>) -> Key {
     Key {
         name,
         shape,
@@ -211,17 +211,17 @@ const fn key(name: &'static str, shape: Shape, default: Option<&'static str>) ->
 }
 
 const fn text(name: &'static str, default: Option<&'static str>) -> Key {
-    key(name, Shape::Text, default)
+    key(name, ValueType::Text, default)
 }
 
 const fn number(name: &'static str, default: Option<&'static str>) -> Key {
-    key(name, Shape::Number, default)
+    key(name, ValueType::Number, default)
 }
 
 const fn size(name: &'static str, default: Option<&'static str>) -> Key {
-    key(name, Shape::Size, default)
+    key(name, ValueType::Size, default)
 }
 
 const fn switch(name: &'static str, default: &'static str) -> Key {
-    key(name, Shape::Switch, Some(default))
+    key(name, ValueType::Switch, Some(default))
 }

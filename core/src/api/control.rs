@@ -10,23 +10,23 @@ use bytes::Bytes;
 use futures::future::join_all;
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::node_name::NodeName;
-use quorate_model::cluster::rules::{CoreTier, check_force_leave, check_leave};
+use quorate_model::cluster::rules::{VoterHealth, check_force_leave, check_leave};
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::mutant::Mutant;
 use quorate_model::protocol::control::{
-    ControlAnswer, ControlRefusal, ControlRequest, NodeReport, ServedClients,
+    ClientReports, ControlRefusal, ControlRequest, ControlResponse, NodeReport,
 };
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
-use quorate_transport::{Courier, KnownPeer, Service, Transport};
+use quorate_transport::{ForwardHandler, KnownPeer, Service, Transport};
 use tokio::time::Instant;
 
-use crate::lease::table::Leases;
+use crate::lease::table::LeaseTable;
 use crate::membership::certificates::certify;
 use crate::message_log::shards::{self, Shards};
 use crate::metrics::Role;
-use crate::node::platform::{FaultPoint, Surroundings};
-use crate::sessions::list::{self, Listed};
+use crate::node::platform::{FaultPoint, Platform};
+use crate::sessions::list::{self, ListedSession};
 use crate::state::clock::WallClock;
 use crate::state::core::Core;
 
@@ -43,7 +43,7 @@ const HOLD: Duration = Duration::from_secs(1);
 /// Shorter than whoever waits for it has.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) struct Control {
+pub(crate) struct ControlService {
     pub(crate) core: Core,
     pub(crate) name: NodeName,
     pub(crate) version: String,
@@ -52,15 +52,15 @@ pub(crate) struct Control {
     pub(crate) authority: AtomicU32,
     pub(crate) trusted: AtomicU32,
     pub(crate) transport: std::sync::OnceLock<Transport>,
-    pub(crate) surroundings: Arc<dyn Surroundings>,
+    pub(crate) surroundings: Arc<dyn Platform>,
     pub(crate) clients: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
-    pub(crate) courier: Arc<dyn Courier>,
-    pub(crate) leases: Leases,
+    pub(crate) courier: Arc<dyn ForwardHandler>,
+    pub(crate) leases: LeaseTable,
     pub(crate) shards: Arc<Shards>,
     pub(crate) clock: Arc<dyn WallClock>,
 }
 
-impl Control {
+impl ControlService {
     pub(crate) async fn answer(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
         let answer = match ControlRequest::decode(request) {
             Ok(request) if !self.may_ask(from, &request) => {
@@ -71,7 +71,7 @@ impl Control {
                 detail: error.to_string(),
             }),
         };
-        Bytes::from(answer.unwrap_or_else(ControlAnswer::Refused).encode())
+        Bytes::from(answer.unwrap_or_else(ControlResponse::Refused).encode())
     }
 
     /// A node speaks for itself; for others, cores do.
@@ -97,7 +97,7 @@ impl Control {
         &self,
         from: NodeId,
         request: ControlRequest,
-    ) -> Result<ControlAnswer, ControlRefusal> {
+    ) -> Result<ControlResponse, ControlRefusal> {
         let is_of_others = match &request {
             ControlRequest::Leave { node } => *node != from,
             ControlRequest::ForceLeave { .. } => true,
@@ -133,12 +133,12 @@ impl Control {
         &self,
         leader: NodeId,
         node: NodeId,
-    ) -> Result<ControlAnswer, ControlRefusal> {
+    ) -> Result<ControlResponse, ControlRefusal> {
         let transport = self.transport.get();
         let transport = transport.ok_or_else(|| undecided("this node has just started"))?;
         let request = ControlRequest::Leave { node };
         match ask(transport, leader, &request, RELAY_TIMEOUT).await {
-            Ok(ControlAnswer::Refused(refusal)) => Err(refusal),
+            Ok(ControlResponse::Refused(refusal)) => Err(refusal),
             Ok(answer) => Ok(answer),
             Err(detail) => Err(undecided(detail)),
         }
@@ -148,14 +148,14 @@ impl Control {
         &self,
         from: NodeId,
         request: ControlRequest,
-    ) -> Result<ControlAnswer, ControlRefusal> {
+    ) -> Result<ControlResponse, ControlRefusal> {
         match request {
-            ControlRequest::Report => Ok(ControlAnswer::Report(self.report())),
+            ControlRequest::Report => Ok(ControlResponse::Report(self.report())),
             ControlRequest::Leave { node } => self.leave(node).await,
             ControlRequest::ForceLeave { name } => self.force_leave(from, &name).await,
             ControlRequest::TakeOver => {
                 self.core.take_over(from);
-                Ok(ControlAnswer::TakingOver)
+                Ok(ControlResponse::TakingOver)
             }
             ControlRequest::Renew { lives } => self.renew(&lives).await,
             ControlRequest::Progress { heeded } => {
@@ -163,7 +163,7 @@ impl Control {
                 let leases = &self.leases;
                 self.core
                     .read_stale(|state| leases.progress(term, &heeded, state));
-                Ok(ControlAnswer::Watermark(*leases.watermark().borrow()))
+                Ok(ControlResponse::Watermark(*leases.watermark().borrow()))
             }
             ControlRequest::Watermark { known } => {
                 self.term_of_mine()?;
@@ -171,37 +171,37 @@ impl Control {
                 let higher = watermark.wait_for(|watermark| *watermark > known);
                 // No news is an answer, too: whoever asks learns that there is a leader.
                 let _ = tokio::time::timeout(HOLD, higher).await;
-                Ok(ControlAnswer::Watermark(*watermark.borrow()))
+                Ok(ControlResponse::Watermark(*watermark.borrow()))
             }
             ControlRequest::Certify { held } => certify(self, from, &held)
-                .map(ControlAnswer::Certified)
+                .map(ControlResponse::Certified)
                 .map_err(undecided),
             ControlRequest::Clients { from, limit } => {
-                Ok(ControlAnswer::Clients(self.served_clients(&from, limit)))
+                Ok(ControlResponse::Clients(self.served_clients(&from, limit)))
             }
             ControlRequest::Sessions { from, limit } => {
-                let listed = list::list(self, Listed::From(from), limit);
-                Ok(ControlAnswer::Sessions(listed.await?))
+                let listed = list::list(self, ListedSession::From(from), limit);
+                Ok(ControlResponse::Sessions(listed.await?))
             }
             ControlRequest::NeediestSessions { limit } => {
-                let listed = list::list(self, Listed::Neediest, limit);
-                Ok(ControlAnswer::Sessions(listed.await?))
+                let listed = list::list(self, ListedSession::Neediest, limit);
+                Ok(ControlResponse::Sessions(listed.await?))
             }
-            ControlRequest::LedShards => Ok(ControlAnswer::LedShards(self.shards.led())),
-            ControlRequest::Time => Ok(ControlAnswer::Time(self.clock.now())),
+            ControlRequest::LedShards => Ok(ControlResponse::LedShards(self.shards.led())),
+            ControlRequest::Time => Ok(ControlResponse::Time(self.clock.now())),
             ControlRequest::Describe { clients } => {
                 let reports = self.courier.describe(clients).await;
-                Ok(ControlAnswer::Described(reports))
+                Ok(ControlResponse::Described(reports))
             }
         }
     }
 
     /// As far as this core knows.
-    fn served_clients(&self, from: &str, limit: u32) -> ServedClients {
+    fn served_clients(&self, from: &str, limit: u32) -> ClientReports {
         // No client has the id that is empty.
         let from = ClientId::new(from).ok();
         let limit = limit.min(MOST_CLIENTS) as usize;
-        let found = self.core.read_stale(|state| ServedClients {
+        let found = self.core.read_stale(|state| ClientReports {
             clients: state
                 .owners_from(from.as_ref())
                 .take(limit)
@@ -225,7 +225,7 @@ impl Control {
 
     /// A leader that was replaced must not keep a node in the belief that it may serve: it
     /// asks a majority first.
-    async fn renew(&self, lives: &[Origin]) -> Result<ControlAnswer, ControlRefusal> {
+    async fn renew(&self, lives: &[Origin]) -> Result<ControlResponse, ControlRefusal> {
         let term = self.term_of_mine()?;
         let confirmed = self.core.read_within(CONFIRM, |state| {
             let lives = lives.iter().filter(|life| {
@@ -239,7 +239,7 @@ impl Control {
             return Err(undecided("the lead has changed meanwhile"));
         }
         let lives = self.leases.renew(term, up, Instant::now());
-        Ok(ControlAnswer::Renewed { lives, decided })
+        Ok(ControlResponse::Renewed { lives, decided })
     }
 
     /// Whether this core leads in that term, by what a majority says now.
@@ -267,17 +267,17 @@ impl Control {
         }
     }
 
-    async fn leave(&self, node: NodeId) -> Result<ControlAnswer, ControlRefusal> {
+    async fn leave(&self, node: NodeId) -> Result<ControlResponse, ControlRefusal> {
         let tier = self.tier().await?;
         let Some(member) = self.member(|member| member.id == node).await? else {
-            return Ok(ControlAnswer::Gone);
+            return Ok(ControlResponse::Gone);
         };
         if member.retiring {
-            return Ok(ControlAnswer::Leaving);
+            return Ok(ControlResponse::Leaving);
         }
         check_leave(&tier, node).map_err(not_allowed)?;
         if node == self.core.node() {
-            return Ok(ControlAnswer::YouLead);
+            return Ok(ControlResponse::YouLead);
         }
         self.retire(node, node).await
     }
@@ -286,7 +286,7 @@ impl Control {
         &self,
         from: NodeId,
         name: &NodeName,
-    ) -> Result<ControlAnswer, ControlRefusal> {
+    ) -> Result<ControlResponse, ControlRefusal> {
         let tier = self.tier().await?;
         let Some(member) = self.member(|member| member.name == *name).await? else {
             return Err(ControlRefusal::UnknownNode { name: name.clone() });
@@ -310,9 +310,9 @@ impl Control {
         &self,
         node: NodeId,
         asked_by: NodeId,
-    ) -> Result<ControlAnswer, ControlRefusal> {
+    ) -> Result<ControlResponse, ControlRefusal> {
         if self.core.planted().is(Mutant::Clinging) {
-            return Ok(ControlAnswer::Leaving);
+            return Ok(ControlResponse::Leaving);
         }
         let command = Command::RetireMember { node, asked_by };
         let committed = self.core.propose_within(command, COMMIT_TIMEOUT).await;
@@ -320,13 +320,13 @@ impl Control {
             Err(rejection) => Err(not_allowed(rejection)),
             Ok(_) => {
                 self.surroundings.reach(FaultPoint::LeaveMarked);
-                Ok(ControlAnswer::Leaving)
+                Ok(ControlResponse::Leaving)
             }
         }
     }
 
     /// The voters, and which of them answer now.
-    pub(crate) async fn tier(&self) -> Result<CoreTier, ControlRefusal> {
+    pub(crate) async fn tier(&self) -> Result<VoterHealth, ControlRefusal> {
         let metrics = self.core.metrics();
         if metrics.role != Role::Leader {
             let leader = metrics.leader;
@@ -346,7 +346,7 @@ impl Control {
             answers.then_some(*node)
         });
         let alive: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
-        Ok(CoreTier { voters, alive })
+        Ok(VoterHealth { voters, alive })
     }
 
     async fn member(
@@ -363,7 +363,7 @@ impl Control {
     pub(crate) async fn ask_report(&self, node: NodeId) -> Option<NodeReport> {
         let transport = self.transport.get()?;
         match ask(transport, node, &ControlRequest::Report, REPORT_TIMEOUT).await {
-            Ok(ControlAnswer::Report(report)) => Some(report),
+            Ok(ControlResponse::Report(report)) => Some(report),
             _ => None,
         }
     }
@@ -375,10 +375,10 @@ pub(crate) async fn ask(
     node: NodeId,
     request: &ControlRequest,
     timeout: Duration,
-) -> Result<ControlAnswer, String> {
+) -> Result<ControlResponse, String> {
     let call = transport.call(node, Service::Control, request.encode().into(), timeout);
     let answer = call.await.map_err(|error| error.to_string())?;
-    ControlAnswer::decode(&answer).map_err(|error| error.to_string())
+    ControlResponse::decode(&answer).map_err(|error| error.to_string())
 }
 
 fn not_allowed(reason: impl ToString) -> ControlRefusal {

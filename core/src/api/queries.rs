@@ -13,17 +13,17 @@ use quorate_model::cluster::Cluster;
 use quorate_model::cluster::event::Event;
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::token::{Token, TokenRole};
-use quorate_model::ids::{MessageNumber, NodeId, Revision, Timestamp, TokenId};
-use quorate_model::protocol::control::{ControlAnswer, ControlRequest, NodeReport};
+use quorate_model::ids::{NodeId, Offset, Revision, Timestamp, TokenId};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Rejection;
-use quorate_transport::{AuthorityHash, JoinToken};
+use quorate_transport::{CaFingerprint, JoinToken};
 use tokio::time::Instant;
 
 use crate::api::control;
 use crate::membership::names;
 use crate::metrics::CoreMetrics;
-use crate::node::active_member::Life;
+use crate::node::active_member::ActiveMember;
 use crate::node::core_node::CoreNode;
 use crate::raft::propose::proposer::ProposeError;
 use crate::raft::read::reader::ReadError;
@@ -35,7 +35,7 @@ const FORMING: Duration = Duration::from_secs(3);
 
 /// The cluster as one of its nodes sees it.
 #[derive(Debug, Clone)]
-pub struct TierStatus {
+pub struct ClusterReport {
     /// None until it is formed, or seen.
     pub cluster: Option<Cluster>,
     pub metrics: CoreMetrics,
@@ -73,7 +73,7 @@ pub enum QueryError {
     Internal(String),
 }
 
-impl TierStatus {
+impl ClusterReport {
     pub fn voters_alive(&self) -> usize {
         let voters = self.metrics.voters.iter();
         voters
@@ -93,7 +93,7 @@ impl TierStatus {
 
 impl CoreNode {
     /// Answers without a quorum. None while the node is in no cluster.
-    pub async fn status(&self) -> Option<TierStatus> {
+    pub async fn status(&self) -> Option<ClusterReport> {
         let life = self.inner.life()?;
         let core = &life.core;
         let seen = core.read_stale(|state| {
@@ -117,7 +117,7 @@ impl CoreNode {
         let asked = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
         let mut reports: BTreeMap<_, _> = asked.filter_map(ready).collect().await;
         reports.insert(life.node, life.control.report());
-        Some(TierStatus {
+        Some(ClusterReport {
             cluster,
             metrics: core.metrics(),
             members,
@@ -128,7 +128,7 @@ impl CoreNode {
     }
 
     /// With all that the cluster had decided when it was asked for; needs a quorum.
-    pub(crate) async fn confirmed_status(&self) -> Result<TierStatus, QueryError> {
+    pub(crate) async fn confirmed_status(&self) -> Result<ClusterReport, QueryError> {
         let life = self.inner.life().ok_or(QueryError::NotInCluster)?;
         life.core
             .read_within(self.timing().query_timeout, |_| ())
@@ -137,7 +137,7 @@ impl CoreNode {
     }
 
     /// The messages that each shard of the message log keeps here for sessions, and their bytes.
-    pub fn held_messages(&self) -> Vec<(Range<MessageNumber>, u64)> {
+    pub fn held_messages(&self) -> Vec<(Range<Offset>, u64)> {
         let life = self.inner.life();
         let shards = life.map_or_else(Vec::new, |life| life.shards.all());
         let held = shards
@@ -207,18 +207,18 @@ impl CoreNode {
     }
 
     /// What a joiner is to find behind the certificate of whoever it asks.
-    fn token_authority(&self) -> Result<AuthorityHash, QueryError> {
+    fn token_authority(&self) -> Result<CaFingerprint, QueryError> {
         if let Some(own) = &self.inner.world.settings.pki {
             let trusted = own.trusted().first();
             return trusted
-                .map(AuthorityHash::of)
+                .map(CaFingerprint::of)
                 .ok_or_else(|| internal("no authority is trusted"));
         }
         // Of the authority that signed what this node shows.
         let identity = self.inner.identity();
         let membership = identity.membership().ok_or(QueryError::NotInCluster)?;
         let signer = membership.credentials.authorities.first();
-        let signer = signer.map(|(_, certificate)| AuthorityHash::of(&certificate[..].into()));
+        let signer = signer.map(|(_, certificate)| CaFingerprint::of(&certificate[..].into()));
         signer.ok_or_else(|| internal("no authority is trusted"))
     }
 
@@ -227,7 +227,7 @@ impl CoreNode {
         &self,
         node: NodeId,
         request: ControlRequest,
-    ) -> Result<ControlAnswer, String> {
+    ) -> Result<ControlResponse, String> {
         let life = self.inner.life().ok_or("this node is in no cluster")?;
         if node == life.node {
             let answer = life.control.serve(node, request).await;
@@ -265,7 +265,7 @@ impl CoreNode {
 
     /// A node that has just been started forms its cluster within moments; who
     /// asks for something meanwhile need not ask again.
-    async fn wait_formed(&self, life: &Life) {
+    async fn wait_formed(&self, life: &ActiveMember) {
         let until = Instant::now() + FORMING;
         let is_formed = || {
             life.core

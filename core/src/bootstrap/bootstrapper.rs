@@ -4,20 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use quorate_model::cluster::probe::{Promise, Sighting};
-use quorate_model::cluster::rules::{Forming, Round, Step, Waiting};
+use quorate_model::cluster::probe::{BootstrapPromise, ProbeResponse};
+use quorate_model::cluster::rules::{BootstrapAction, BootstrapState, ProbeRound, WaitReason};
 use quorate_model::ids::{ClusterId, NodeId};
-use quorate_transport::admission::{MeetError, Seeker};
-use quorate_transport::{VisitError, find_members};
+use quorate_transport::admission::{ProbeError, Prober};
+use quorate_transport::{JoinConnectionError, find_members};
 use tokio::time::Instant;
 
-use crate::bootstrap::mode::Lookout;
+use crate::bootstrap::mode::BootstrapDiscovery;
 use crate::bootstrap::startup::{founding_membership, new_node_id};
-use crate::membership::join::JoinOrder;
-use crate::node::active_member::Life;
+use crate::membership::join::JoinOptions;
+use crate::node::active_member::ActiveMember;
 use crate::node::core_node::{CoreNode, Inner};
 use crate::node::error::NodeError;
-use crate::node::identity::{Candidacy, Standing};
+use crate::node::identity::{Candidacy, MembershipState};
 use crate::node::platform::{DiskError, FaultPoint};
 
 /// Between two rounds.
@@ -38,20 +38,20 @@ const LEADERLESS: Duration = Duration::from_secs(5);
 const ASKED_AT_ONCE: usize = 128;
 
 /// What came of asking at one address.
-pub type Encounter = (String, Result<Sighting, MeetError>);
+pub type ProbeOutcome = (String, Result<ProbeResponse, ProbeError>);
 
 /// What a node knows of others.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sought {
-    pub met: Vec<Encounter>,
+pub struct BootstrapStatus {
+    pub met: Vec<ProbeOutcome>,
     /// Why it is in no cluster yet.
     pub waits_for: Option<String>,
 }
 
-pub(crate) struct Seeking {
+pub(crate) struct Bootstrapper {
     inner: Arc<Inner>,
-    lookout: Arc<dyn Lookout>,
-    forming: Option<Forming>,
+    lookout: Arc<dyn BootstrapDiscovery>,
+    forming: Option<BootstrapState>,
     began: Instant,
     /// Joins that this node has begun since it was last in a cluster.
     joins: u32,
@@ -64,8 +64,8 @@ pub(crate) struct Seeking {
 }
 
 /// Runs until the node stops.
-pub(crate) async fn run(inner: Arc<Inner>, lookout: Arc<dyn Lookout>) {
-    let mut seeking = Seeking {
+pub(crate) async fn run(inner: Arc<Inner>, lookout: Arc<dyn BootstrapDiscovery>) {
+    let mut seeking = Bootstrapper {
         inner: Arc::clone(&inner),
         lookout,
         forming: None,
@@ -90,7 +90,7 @@ pub(crate) async fn run(inner: Arc<Inner>, lookout: Arc<dyn Lookout>) {
 
 impl CoreNode {
     /// Whom this node has met where its discovery leads.
-    pub fn sought(&self) -> Sought {
+    pub fn sought(&self) -> BootstrapStatus {
         self.inner.sought.borrow().clone()
     }
 
@@ -104,15 +104,15 @@ impl CoreNode {
         let node = new_node_id(&inner.world);
         let founder_name = inner.world.settings.name.clone();
         let changed = inner.change(move |identity| {
-            if let Standing::Out { claims, .. } = &identity.standing
+            if let MembershipState::Out { claims, .. } = &identity.standing
                 && identity.joining.is_none()
             {
-                let promise = claims.map(|cluster| Promise {
+                let promise = claims.map(|cluster| BootstrapPromise {
                     founder: node,
                     founder_name,
                     cluster,
                 });
-                identity.standing = Standing::Waiting(Candidacy {
+                identity.standing = MembershipState::Waiting(Candidacy {
                     node,
                     only_joins: true,
                     promise,
@@ -124,20 +124,20 @@ impl CoreNode {
     }
 }
 
-impl Seeking {
+impl Bootstrapper {
     /// One round; how long to wait for the next.
     async fn look(&mut self) -> Duration {
         let identity = self.inner.identity();
         let candidacy = match identity.standing {
             _ if identity.joining.is_some() => return IDLE,
-            Standing::Waiting(candidacy) => candidacy,
-            Standing::In(membership) => {
+            MembershipState::Waiting(candidacy) => candidacy,
+            MembershipState::In(membership) => {
                 self.joins = 0;
                 self.arrive();
                 return self.look_after_members(membership.cluster).await;
             }
-            Standing::Fresh | Standing::Out { .. } => {
-                self.tell(Sought::default());
+            MembershipState::Fresh | MembershipState::Out { .. } => {
+                self.tell(BootstrapStatus::default());
                 return IDLE;
             }
         };
@@ -147,23 +147,23 @@ impl Seeking {
         }
         self.compared = None;
         let Some(places) = self.lookout.places().borrow().clone() else {
-            self.tell(Sought::default());
+            self.tell(BootstrapStatus::default());
             return IDLE;
         };
         let met = self.meet_all(places, None).await;
         let step = self.decide(candidacy, &met);
-        if !matches!(self.inner.identity().standing, Standing::Waiting(_)) {
+        if !matches!(self.inner.identity().standing, MembershipState::Waiting(_)) {
             return IDLE;
         }
         let waits_for = match &step {
-            Step::Wait(waiting) => Some(in_words(waiting, &met)),
+            BootstrapAction::Wait(waiting) => Some(in_words(waiting, &met)),
             // Why it is still outside, if it has tried.
-            Step::Join(_) => self.refused_join(),
+            BootstrapAction::Join(_) => self.refused_join(),
             // It may have been refused before, and be so again.
-            Step::Form => self.told.clone(),
+            BootstrapAction::Form => self.told.clone(),
             _ => None,
         };
-        self.tell(Sought {
+        self.tell(BootstrapStatus {
             met: met.clone(),
             waits_for,
         });
@@ -203,7 +203,7 @@ impl Seeking {
                 );
             }
         }
-        self.tell(Sought {
+        self.tell(BootstrapStatus {
             met,
             waits_for: None,
         });
@@ -212,7 +212,7 @@ impl Seeking {
     /// The others may all have moved since this node last heard of them.
     async fn look_after_members(&mut self, cluster: ClusterId) -> Duration {
         let life = self.inner.life();
-        let has_leader = |life: &Arc<Life>| life.core.metrics().leader.is_some();
+        let has_leader = |life: &Arc<ActiveMember>| life.core.metrics().leader.is_some();
         let Some(life) = life.filter(|life| !has_leader(life)) else {
             self.without_leader = None;
             self.look_for_rivals(cluster).await;
@@ -245,14 +245,14 @@ impl Seeking {
     }
 
     /// `began` is how this node stood when it began to ask.
-    fn decide(&mut self, began: Candidacy, met: &[Encounter]) -> Step {
+    fn decide(&mut self, began: Candidacy, met: &[ProbeOutcome]) -> BootstrapAction {
         let (node, began_with) = (began.node, began.promise);
         let expects = self.lookout.expects().filter(|_| !began.only_joins);
         let kept = self.forming.take();
         let kept = kept.filter(|kept| kept.is_of(node, expects));
         let make = || {
             let settings = &self.inner.world.settings;
-            Forming::new(
+            BootstrapState::new(
                 node,
                 settings.name.clone(),
                 expects,
@@ -265,12 +265,12 @@ impl Seeking {
             .iter()
             .filter_map(|(address, met)| match met.as_ref().err()? {
                 error if error.is_foreign() => None,
-                MeetError::Visit(VisitError::NobodyAnswers { tried }) => Some(format!(
+                ProbeError::Visit(JoinConnectionError::NobodyAnswers { tried }) => Some(format!(
                     "{tried}; start that core, which may have a cluster, or correct the address"
                 )),
                 error => Some(format!("{address}: {error}")),
             });
-        let round = Round {
+        let round = ProbeRound {
             began_with,
             seen: met.iter().filter_map(|(_, it)| it.clone().ok()).collect(),
             silent: silent.collect(),
@@ -279,8 +279,10 @@ impl Seeking {
         let promise = promise_of(&self.inner);
         match forming.step(now_ms, promise.as_ref(), &round) {
             // It had enough promises once, and they hold, whether those who gave them are seen or not.
-            Step::Release | Step::Wait(Waiting::ForCores { .. }) if self.has_claimed() => {
-                Step::Form
+            BootstrapAction::Release | BootstrapAction::Wait(WaitReason::ForCores { .. })
+                if self.has_claimed() =>
+            {
+                BootstrapAction::Form
             }
             step => step,
         }
@@ -288,33 +290,38 @@ impl Seeking {
 
     fn has_claimed(&self) -> bool {
         let standing = self.inner.identity().standing;
-        matches!(standing, Standing::Waiting(candidacy) if candidacy.has_claimed)
+        matches!(standing, MembershipState::Waiting(candidacy) if candidacy.has_claimed)
     }
 
-    async fn take(&mut self, step: Step, met: &[Encounter]) -> Result<Duration, NodeError> {
+    async fn take(
+        &mut self,
+        step: BootstrapAction,
+        met: &[ProbeOutcome],
+    ) -> Result<Duration, NodeError> {
         match step {
-            Step::Wait(_) => {}
-            Step::Join(cluster) => return self.join(cluster, met).await,
-            Step::Propose => {
+            BootstrapAction::Wait(_) => {}
+            BootstrapAction::Join(cluster) => return self.join(cluster, met).await,
+            BootstrapAction::Propose => {
                 self.inner.propose().await?;
                 return Ok(Duration::ZERO);
             }
-            Step::Ask(nodes) => {
+            BootstrapAction::Ask(nodes) => {
                 self.ask(&nodes, met).await;
                 return Ok(Duration::ZERO);
             }
-            Step::Release => self.release().await?,
-            Step::Form => return self.form(met).await,
+            BootstrapAction::Release => self.release().await?,
+            BootstrapAction::Form => return self.form(met).await,
         }
         Ok(PAUSE)
     }
 
     /// What they answer, the next round sees.
-    async fn ask(&self, nodes: &[NodeId], met: &[Encounter]) {
+    async fn ask(&self, nodes: &[NodeId], met: &[ProbeOutcome]) {
         let Some(promise) = promise_of(&self.inner) else {
             return;
         };
-        let is_asked = |met: &&Encounter| met.1.as_ref().is_ok_and(|it| nodes.contains(&it.node));
+        let is_asked =
+            |met: &&ProbeOutcome| met.1.as_ref().is_ok_and(|it| nodes.contains(&it.node));
         let places = met.iter().filter(is_asked);
         let places = places.map(|(address, _)| address.clone()).collect();
         self.meet_all(places, Some(promise)).await;
@@ -325,7 +332,7 @@ impl Seeking {
         let _changing = self.inner.changing.lock().await;
         let held = promise_of(&self.inner);
         let released = self.inner.change(|identity| {
-            if let Standing::Waiting(candidacy) = &mut identity.standing
+            if let MembershipState::Waiting(candidacy) = &mut identity.standing
                 && candidacy.promise == held
             {
                 candidacy.promise = None;
@@ -334,7 +341,7 @@ impl Seeking {
         Ok(released.await?)
     }
 
-    async fn form(&mut self, met: &[Encounter]) -> Result<Duration, NodeError> {
+    async fn form(&mut self, met: &[ProbeOutcome]) -> Result<Duration, NodeError> {
         let Some(promise) = promise_of(&self.inner) else {
             return Ok(PAUSE);
         };
@@ -342,7 +349,7 @@ impl Seeking {
         reach(FaultPoint::FormingAgreed);
         let claimed = self.inner.claim(&*self.lookout, promise.cluster).await?;
         if let Err(why) = claimed {
-            self.tell(Sought {
+            self.tell(BootstrapStatus {
                 met: met.to_vec(),
                 waits_for: Some(why),
             });
@@ -353,10 +360,10 @@ impl Seeking {
         let _changing = inner.changing.lock().await;
         let membership = founding_membership(&inner.world, promise.founder, promise.cluster)?;
         let formed = inner.change(move |identity| {
-            let is_agreed = matches!(&identity.standing, Standing::Waiting(candidacy)
+            let is_agreed = matches!(&identity.standing, MembershipState::Waiting(candidacy)
                 if candidacy.promise.as_ref() == Some(&promise));
             if is_agreed && identity.joining.is_none() {
-                identity.standing = Standing::In(membership);
+                identity.standing = MembershipState::In(membership);
             }
         });
         formed.await?;
@@ -367,7 +374,11 @@ impl Seeking {
         Ok(IDLE)
     }
 
-    async fn join(&mut self, cluster: ClusterId, met: &[Encounter]) -> Result<Duration, NodeError> {
+    async fn join(
+        &mut self,
+        cluster: ClusterId,
+        met: &[ProbeOutcome],
+    ) -> Result<Duration, NodeError> {
         let inside = met.iter().filter(|(_, it)| {
             let cluster_of = it.as_ref().ok().and_then(|it| it.cluster);
             cluster_of == Some(cluster)
@@ -380,13 +391,14 @@ impl Seeking {
         let node = CoreNode {
             inner: Arc::clone(&self.inner),
         };
-        let order = JoinOrder {
+        let order = JoinOptions {
             core: (*core).clone(),
             token: None,
             may_wipe: false,
         };
         // Somebody may have had it form a cluster meanwhile.
-        let is_waiting = |standing: &Standing| matches!(standing, Standing::Waiting(_));
+        let is_waiting =
+            |standing: &MembershipState| matches!(standing, MembershipState::Waiting(_));
         if let Err(error) = node.join_if(order, is_waiting).await {
             tracing::warn!(%error, "this node does not join the cluster that it has found");
         }
@@ -396,7 +408,11 @@ impl Seeking {
         Ok(pause.min(LONGEST_PAUSE))
     }
 
-    async fn meet_all(&self, places: Vec<String>, asked: Option<Promise>) -> Vec<Encounter> {
+    async fn meet_all(
+        &self,
+        places: Vec<String>,
+        asked: Option<BootstrapPromise>,
+    ) -> Vec<ProbeOutcome> {
         let meetings = self.others(places).into_iter().map(|place| {
             let asked = asked.clone();
             async move {
@@ -408,14 +424,18 @@ impl Seeking {
         met.collect().await
     }
 
-    async fn meet(&self, place: &str, asked: Option<Promise>) -> Result<Sighting, MeetError> {
+    async fn meet(
+        &self,
+        place: &str,
+        asked: Option<BootstrapPromise>,
+    ) -> Result<ProbeResponse, ProbeError> {
         let world = &self.inner.world;
         let settings = &world.settings;
         let Some(cookie) = &settings.cookie else {
             let why = String::from("this node has no node.cookie to show");
-            return Err(MeetError::Unusable(why));
+            return Err(ProbeError::Unusable(why));
         };
-        let seeker = Seeker {
+        let seeker = Prober {
             environment: &settings.environment,
             transport: &settings.transport,
             cookie,
@@ -425,7 +445,7 @@ impl Seeking {
             now: world.clock.now(),
         };
         let socket = world.surroundings.bind_for_visit();
-        let socket = socket.map_err(|error| VisitError::Endpoint(error.to_string()))?;
+        let socket = socket.map_err(|error| JoinConnectionError::Endpoint(error.to_string()))?;
         seeker.meet(place, socket, asked).await
     }
 
@@ -437,7 +457,7 @@ impl Seeking {
     }
 
     /// In the log once for each reason.
-    fn tell(&mut self, sought: Sought) {
+    fn tell(&mut self, sought: BootstrapStatus) {
         if sought.waits_for != self.told {
             self.told.clone_from(&sought.waits_for);
             if let Some(waits_for) = &self.told {
@@ -453,10 +473,13 @@ impl Seeking {
 }
 
 /// With what else may be wrong if too few are there.
-fn in_words(waiting: &Waiting, met: &[Encounter]) -> String {
-    let is_missing = matches!(waiting, Waiting::ForCores { .. } | Waiting::ForCluster);
+fn in_words(waiting: &WaitReason, met: &[ProbeOutcome]) -> String {
+    let is_missing = matches!(
+        waiting,
+        WaitReason::ForCores { .. } | WaitReason::ForCluster
+    );
     let mut foreign = met.iter().filter_map(|(address, met)| match met {
-        Err(error @ MeetError::Refused(_)) => Some((address, error)),
+        Err(error @ ProbeError::Refused(_)) => Some((address, error)),
         _ => None,
     });
     match foreign.next() {
@@ -465,9 +488,9 @@ fn in_words(waiting: &Waiting, met: &[Encounter]) -> String {
     }
 }
 
-fn promise_of(inner: &Inner) -> Option<Promise> {
+fn promise_of(inner: &Inner) -> Option<BootstrapPromise> {
     match inner.identity().standing {
-        Standing::Waiting(candidacy) => candidacy.promise,
+        MembershipState::Waiting(candidacy) => candidacy.promise,
         _ => None,
     }
 }

@@ -14,14 +14,14 @@ use quorate_model::ids::ClusterId;
 use quorate_model::message_log::LogLayout;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
-use quorate_transport::{AuthorityError, NodeKey};
+use quorate_transport::{CaError, NodeKey};
 
-use crate::bootstrap::mode::Lookout;
+use crate::bootstrap::mode::BootstrapDiscovery;
 use crate::bootstrap::startup::lone_membership;
-use crate::node::active_member::Life;
+use crate::node::active_member::ActiveMember;
 use crate::node::core_node::{CoreNode, Inner};
 use crate::node::error::NodeError;
-use crate::node::identity::{Membership, Stage, Standing};
+use crate::node::identity::{MemberStage, Membership, MembershipState};
 use crate::node::platform::{DiskError, FaultPoint};
 use crate::raft::membership::FormError;
 
@@ -82,7 +82,7 @@ impl CoreNode {
                 .map_err(InitError::Claimed)?;
             inner.world.surroundings.reach(FaultPoint::FormingClaimed);
         }
-        let changed = inner.change(|identity| identity.standing = Standing::In(membership));
+        let changed = inner.change(|identity| identity.standing = MembershipState::In(membership));
         changed.await.map_err(NodeError::from)?;
         let life = inner.live().await?;
         while life
@@ -99,7 +99,7 @@ impl CoreNode {
     async fn choose_cluster(&self) -> Result<(), DiskError> {
         let cluster = ClusterId::new(self.inner.world.surroundings.random());
         let chosen = self.inner.change(move |identity| {
-            if let Standing::Out { claims, .. } = &mut identity.standing {
+            if let MembershipState::Out { claims, .. } = &mut identity.standing {
                 claims.get_or_insert(cluster);
             }
         });
@@ -112,12 +112,12 @@ impl Inner {
     /// Has this cluster remembered as the one, if anything outside does that; or says why it is not.
     pub(crate) async fn claim(
         self: &Arc<Self>,
-        lookout: &dyn Lookout,
+        lookout: &dyn BootstrapDiscovery,
         cluster: ClusterId,
     ) -> Result<Result<(), String>, DiskError> {
         // Before it is asked for: the answer may be lost.
         let noted = self.change(|identity| {
-            if let Standing::Waiting(candidacy) = &mut identity.standing {
+            if let MembershipState::Waiting(candidacy) = &mut identity.standing {
                 candidacy.has_claimed |= lookout.remembers();
             }
         });
@@ -129,7 +129,7 @@ impl Inner {
 /// Runs until the cluster is formed.
 pub(crate) async fn run(
     inner: Arc<Inner>,
-    life: Arc<Life>,
+    life: Arc<ActiveMember>,
     membership: Membership,
     key: SecretKey,
 ) {
@@ -163,8 +163,8 @@ pub(crate) async fn run(
         }
     }
     let noted = inner.change(|identity| {
-        if let Standing::In(membership) = &mut identity.standing {
-            membership.stage = Stage::Member;
+        if let MembershipState::In(membership) = &mut identity.standing {
+            membership.stage = MemberStage::Member;
         }
     });
     match noted.await {
@@ -180,7 +180,7 @@ fn first_commands(
     inner: &Inner,
     membership: &Membership,
     key: &SecretKey,
-) -> Result<Vec<Command>, AuthorityError> {
+) -> Result<Vec<Command>, CaError> {
     let own_key = NodeKey::restore(membership.credentials.key.as_bytes())?;
     let settings = &inner.world.settings;
     let founder = Member {

@@ -6,17 +6,17 @@ use futures::future::BoxFuture;
 use quorate_model::ids::ClusterId;
 use tokio::sync::watch;
 
-pub enum Beginning {
+pub enum BootstrapMode {
     /// It forms a cluster of its own.
     Alone,
     /// It waits until it is told.
     Told,
     /// It looks for others: joins their cluster, or forms one with them.
-    Together(Arc<dyn Lookout>),
+    Together(Arc<dyn BootstrapDiscovery>),
 }
 
-impl Beginning {
-    pub(crate) const fn lookout(&self) -> Option<&Arc<dyn Lookout>> {
+impl BootstrapMode {
+    pub(crate) const fn lookout(&self) -> Option<&Arc<dyn BootstrapDiscovery>> {
         match self {
             Self::Together(lookout) => Some(lookout),
             Self::Alone | Self::Told => None,
@@ -25,7 +25,7 @@ impl Beginning {
 }
 
 /// What is known outside the cluster: where cores may be, and that one was formed.
-pub trait Lookout: Send + Sync + 'static {
+pub trait BootstrapDiscovery: Send + Sync + 'static {
     /// Host and port of each. None while nobody looks, and until there is an answer.
     fn places(&self) -> watch::Receiver<Option<Vec<String>>>;
 

@@ -6,21 +6,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_model::cluster::probe::{Promise, Sighting};
+use quorate_model::cluster::probe::{BootstrapPromise, ProbeResponse};
 use quorate_model::cluster::rules::may_promise;
 use quorate_model::ids::ClusterId;
 use quorate_transport::admission::{
-    AdmissionAnswer, AdmissionRefusal, AdmissionRequest, MeetingAnswer, MeetingRefusal, Question,
+    AdmissionRefusal, AdmissionRequest, AdmissionResponse, ProbeRefusal, ProbeReply, ProbeRequest,
 };
 use quorate_transport::{
-    Caller, Credentials, Hello, Parts, Serve, Service, SessionBinding, Transport,
+    Caller, Credentials, Hello, Serve, Service, SessionBinding, Transport, TransportParts,
 };
 
 use crate::bootstrap::startup::founding_membership;
 use crate::node::active_member::GOODBYE;
-use crate::node::core_node::{Inner, World};
+use crate::node::core_node::{Inner, NodeContext};
 use crate::node::error::NodeError;
-use crate::node::identity::{Candidacy, Standing};
+use crate::node::identity::{Candidacy, MembershipState};
 use crate::node::platform::{DiskError, FaultPoint};
 
 struct Lobby(Arc<Inner>);
@@ -33,7 +33,7 @@ impl Inner {
             return Ok(());
         }
         let identity = self.identity();
-        let Standing::Waiting(candidacy) = &identity.standing else {
+        let MembershipState::Waiting(candidacy) = &identity.standing else {
             return Ok(());
         };
         let world = &self.world;
@@ -47,7 +47,7 @@ impl Inner {
                 made.credentials.load()?
             }
         };
-        let transport = Transport::start(Parts {
+        let transport = Transport::start(TransportParts {
             config: settings.transport.clone(),
             environment: settings.environment.clone(),
             socket: self.bind().await?,
@@ -78,9 +78,9 @@ impl Inner {
     }
 
     /// How this node looks to others while it waits.
-    fn sighting(&self, candidacy: Candidacy, is_joining: bool) -> Sighting {
+    fn sighting(&self, candidacy: Candidacy, is_joining: bool) -> ProbeResponse {
         let settings = &self.world.settings;
-        Sighting {
+        ProbeResponse {
             node: candidacy.node,
             name: settings.name.clone(),
             roles: settings.roles,
@@ -97,11 +97,11 @@ impl Inner {
         let cluster = ClusterId::new(self.world.surroundings.random());
         let founder_name = self.world.settings.name.clone();
         let proposed = self.change(move |identity| {
-            if let Standing::Waiting(candidacy) = &mut identity.standing
+            if let MembershipState::Waiting(candidacy) = &mut identity.standing
                 && candidacy.promise.is_none()
                 && identity.joining.is_none()
             {
-                candidacy.promise = Some(Promise {
+                candidacy.promise = Some(BootstrapPromise {
                     founder: candidacy.node,
                     founder_name,
                     cluster,
@@ -116,14 +116,14 @@ impl Inner {
     /// Promises it unless this node has promised something else, or finds its own way.
     async fn promise(
         self: &Arc<Self>,
-        asked: Promise,
+        asked: BootstrapPromise,
         expects: Option<u16>,
     ) -> Result<(), DiskError> {
         let ours = self.world.expects();
         let planted = self.world.settings.planted;
         let given = self.change(move |identity| {
             let is_free = identity.joining.is_none() && expects == ours;
-            if let Standing::Waiting(candidacy) = &mut identity.standing
+            if let MembershipState::Waiting(candidacy) = &mut identity.standing
                 && is_free
                 && !candidacy.only_joins
                 && may_promise(candidacy.promise.as_ref(), &asked, planted)
@@ -137,13 +137,13 @@ impl Inner {
 
 impl Lobby {
     async fn answer(&self, session: &SessionBinding, request: &[u8]) -> Bytes {
-        let Ok(question) = Question::decode(request) else {
-            return AdmissionAnswer::Refused(refusal_for(request)).encode();
+        let Ok(question) = ProbeRequest::decode(request) else {
+            return AdmissionResponse::Refused(refusal_for(request)).encode();
         };
         let inner = &self.0;
         let tag = match inner.world.check_question(&question, session) {
             Ok(tag) => tag,
-            Err(refusal) => return MeetingAnswer::Refused(refusal).encode(),
+            Err(refusal) => return ProbeReply::Refused(refusal).encode(),
         };
         if let Some(asked) = question.asked {
             if let Err(error) = inner.promise(asked, question.expects).await {
@@ -155,9 +155,9 @@ impl Lobby {
         let identity = inner.identity();
         let is_joining = identity.joining.is_some();
         match identity.standing {
-            Standing::Waiting(candidacy) => {
+            MembershipState::Waiting(candidacy) => {
                 let sighting = inner.sighting(candidacy, is_joining);
-                MeetingAnswer::Met { sighting, tag }.encode()
+                ProbeReply::Met { sighting, tag }.encode()
             }
             // The lobby is about to close, and the door to open.
             _ => std::future::pending().await,
@@ -177,7 +177,7 @@ fn refusal_for(request: &[u8]) -> AdmissionRefusal {
     }
 }
 
-impl World {
+impl NodeContext {
     /// With how many others this node forms a cluster.
     pub(crate) fn expects(&self) -> Option<u16> {
         let lookout = self.settings.beginning.lookout();
@@ -187,9 +187,9 @@ impl World {
     /// Whether somebody who asks what this node is may know; if so, the proof for it.
     pub(crate) fn check_question(
         &self,
-        question: &Question,
+        question: &ProbeRequest,
         session: &SessionBinding,
-    ) -> Result<Vec<u8>, MeetingRefusal> {
+    ) -> Result<Vec<u8>, ProbeRefusal> {
         let settings = &self.settings;
         question.check(
             settings.transport.protocols,

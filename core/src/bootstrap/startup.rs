@@ -3,20 +3,20 @@
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_transport::admission::StoredCredentials;
-use quorate_transport::{Authority, NodeKey, PeerIdentity, Subject};
+use quorate_transport::{CertificateAuthority, NodeKey, PeerIdentity, Subject};
 
-use crate::node::core_node::{NodeSettings, World};
+use crate::node::core_node::{NodeContext, NodeSettings};
 use crate::node::error::NodeError;
-use crate::node::identity::{Candidacy, Membership, NodeIdentity, Stage, Standing};
+use crate::node::identity::{Candidacy, MemberStage, Membership, MembershipState, NodeIdentity};
 
 /// Reads the identity, or makes the first one, and counts this life.
-pub(crate) fn begin_life(world: &World) -> Result<NodeIdentity, NodeError> {
+pub(crate) fn begin_life(world: &NodeContext) -> Result<NodeIdentity, NodeError> {
     let settings = &world.settings;
     let stored = world.surroundings.load_identity()?;
     let mut identity = stored.unwrap_or_else(|| NodeIdentity {
         name: settings.name.clone(),
         incarnation: Incarnation::new(0),
-        standing: Standing::Fresh,
+        standing: MembershipState::Fresh,
         joining: None,
         is_outlived: false,
     });
@@ -71,12 +71,15 @@ fn check_pki(settings: &NodeSettings) -> Result<(), NodeError> {
 
 /// A membership of a cluster that this node makes, and has for itself: of the one that it was to
 /// form before, if there is one.
-pub(crate) fn lone_membership(world: &World, standing: &Standing) -> Result<Membership, NodeError> {
+pub(crate) fn lone_membership(
+    world: &NodeContext,
+    standing: &MembershipState,
+) -> Result<Membership, NodeError> {
     let (node, cluster) = match standing {
-        Standing::Waiting(Candidacy {
+        MembershipState::Waiting(Candidacy {
             promise: Some(own), ..
         }) => (own.founder, own.cluster),
-        Standing::Out {
+        MembershipState::Out {
             claims: Some(cluster),
             ..
         } => (new_node_id(world), *cluster),
@@ -89,12 +92,12 @@ pub(crate) fn lone_membership(world: &World, standing: &Standing) -> Result<Memb
 }
 
 pub(crate) fn founding_membership(
-    world: &World,
+    world: &NodeContext,
     node: NodeId,
     cluster: ClusterId,
 ) -> Result<Membership, NodeError> {
     let now = world.clock.now();
-    let authority = Authority::make(cluster, 1, now)?;
+    let authority = CertificateAuthority::make(cluster, 1, now)?;
     let key = NodeKey::generate()?;
     let identity = PeerIdentity::of_node(cluster, node, world.settings.roles);
     let certificate = authority.issue(&identity, &key.public(), now)?;
@@ -105,7 +108,7 @@ pub(crate) fn founding_membership(
         node,
         roles: world.settings.roles,
         election_slot: 0,
-        stage: Stage::Forming(SecretKey::new(authority.key_bytes().to_vec())),
+        stage: MemberStage::Forming(SecretKey::new(authority.key_bytes().to_vec())),
         credentials: StoredCredentials {
             key: SecretKey::new(key.bytes().to_vec()),
             certificate: certificate.to_vec(),
@@ -116,6 +119,6 @@ pub(crate) fn founding_membership(
     })
 }
 
-pub(crate) fn new_node_id(world: &World) -> NodeId {
+pub(crate) fn new_node_id(world: &NodeContext) -> NodeId {
     NodeId::drawn(world.surroundings.random() as u64)
 }

@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::protocol::feed::{self, Follow, StartOver};
+use quorate_model::protocol::feed::{self, FeedPoll, ResyncReason};
 use quorate_model::state::reply::Applied;
-use quorate_model::state::{ClusterState, StateImage};
+use quorate_model::state::{ClusterState, StateSnapshot};
 use tokio::sync::watch;
 
-use super::ring::{Mark, Ring, RingStep, Stretch};
+use super::ring::{FeedPosition, Ring, RingEntry, RingRange};
 use crate::state::observer::ApplyObserver;
 
 /// What the core keeps of the last entries.
@@ -41,7 +41,7 @@ impl FeedLog {
 
     /// Captures a snapshot for `node` and pins the entries that follow it. The caller's borrow
     /// of `state` keeps entries from being applied in between.
-    pub(crate) fn begin_snapshot(&self, node: NodeId, state: &ClusterState) -> StateImage {
+    pub(crate) fn begin_snapshot(&self, node: NodeId, state: &ClusterState) -> StateSnapshot {
         if let Some(ring) = &mut *self.locked() {
             ring.pin(node, state.revision());
         }
@@ -58,8 +58,8 @@ impl FeedLog {
     pub(crate) fn after(
         &self,
         node: NodeId,
-        follow: &Follow,
-    ) -> Result<Option<Stretch>, StartOver> {
+        follow: &FeedPoll,
+    ) -> Result<Option<RingRange>, ResyncReason> {
         let offset = usize::try_from(follow.offset).unwrap_or(usize::MAX);
         match &mut *self.locked() {
             Some(ring) => {
@@ -85,7 +85,7 @@ impl FeedLog {
         if !state.view().has_replicants() {
             *ring = None;
         } else if let Some(ring) = &mut *ring {
-            ring.push(RingStep {
+            ring.push(RingEntry {
                 mark: mark_of(state),
                 changes: match applied {
                     Some(applied) if !applied.changes.is_empty() => {
@@ -127,8 +127,8 @@ impl ApplyObserver for FeedLog {
     }
 }
 
-fn mark_of(state: &ClusterState) -> Mark {
-    Mark {
+fn mark_of(state: &ClusterState) -> FeedPosition {
+    FeedPosition {
         revision: state.revision(),
         chain: state.chain(),
         digest: state.view().digest(),

@@ -18,4 +18,4 @@ mod transfers;
 
 pub(crate) use log::FeedLog;
 pub(crate) use server::FeedServer;
-pub(crate) use subscribers::{Followers, Heard};
+pub(crate) use subscribers::{FeedSubscribers, SubscriberReport};

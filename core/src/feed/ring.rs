@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use quorate_model::ids::{Digest, NodeId, Revision};
-use quorate_model::protocol::feed::StartOver;
+use quorate_model::protocol::feed::ResyncReason;
 use quorate_model::state::notice::Notice;
 use tokio::time::Instant;
 
@@ -11,7 +11,7 @@ use super::pins::Pins;
 
 /// Where a view can be in the history of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct FeedPosition {
     pub(crate) revision: Revision,
     pub(crate) chain: Digest,
     /// Of the view there.
@@ -20,8 +20,8 @@ pub(crate) struct Mark {
 
 /// One entry.
 #[derive(Debug, Clone)]
-pub(crate) struct RingStep {
-    pub(crate) mark: Mark,
+pub(crate) struct RingEntry {
+    pub(crate) mark: FeedPosition,
     /// Encoded; empty if nothing changed.
     pub(crate) changes: Vec<u8>,
     pub(crate) notices: Vec<(NodeId, Notice)>,
@@ -29,8 +29,8 @@ pub(crate) struct RingStep {
 
 /// All that a follower gets at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Stretch {
-    pub(crate) end: Mark,
+pub(crate) struct RingRange {
+    pub(crate) end: FeedPosition,
     pub(crate) changes: Vec<Vec<u8>>,
     /// A page of the entry after `end`, if that is too large for one response.
     pub(crate) partial: Vec<u8>,
@@ -46,14 +46,14 @@ const STEP_BYTES: usize = 128;
 #[derive(Debug)]
 pub(crate) struct Ring {
     /// What lies right before the first step.
-    base: Mark,
-    steps: VecDeque<RingStep>,
+    base: FeedPosition,
+    steps: VecDeque<RingEntry>,
     bytes: usize,
     limit: usize,
     pins: Pins,
 }
 
-impl RingStep {
+impl RingEntry {
     fn weight(&self) -> usize {
         let notices = self.notices.iter().map(|(_, notice)| notice.weight());
         STEP_BYTES + self.changes.len() + notices.sum::<usize>()
@@ -61,7 +61,7 @@ impl RingStep {
 }
 
 impl Ring {
-    pub(crate) fn new(base: Mark, limit: usize) -> Self {
+    pub(crate) fn new(base: FeedPosition, limit: usize) -> Self {
         Self {
             base,
             steps: VecDeque::new(),
@@ -71,13 +71,13 @@ impl Ring {
         }
     }
 
-    pub(crate) fn end(&self) -> Mark {
+    pub(crate) fn end(&self) -> FeedPosition {
         self.steps.back().map_or(self.base, |step| step.mark)
     }
 
     /// # Panics
     /// If entries are missing in between.
-    pub(crate) fn push(&mut self, step: RingStep) {
+    pub(crate) fn push(&mut self, step: RingEntry) {
         let expected = self.end().revision.next();
         assert_eq!(step.mark.revision, expected, "a gap in the feed");
         self.bytes += step.weight();
@@ -124,9 +124,9 @@ impl Ring {
         chain: Digest,
         mut offset: usize,
         most_bytes: usize,
-    ) -> Result<Option<Stretch>, StartOver> {
+    ) -> Result<Option<RingRange>, ResyncReason> {
         let first = self.place_after(revision, chain)?;
-        let mut stretch = Stretch {
+        let mut stretch = RingRange {
             end: first
                 .checked_sub(1)
                 .map_or(self.base, |before| self.steps[before].mark),
@@ -138,7 +138,7 @@ impl Ring {
         let mut is_empty = true;
         for step in self.steps.range(first..) {
             let changes = step.changes.get(std::mem::take(&mut offset)..);
-            let changes = changes.ok_or(StartOver::OtherHistory)?;
+            let changes = changes.ok_or(ResyncReason::OtherHistory)?;
             if is_empty && changes.len() > most_bytes {
                 stretch.partial = changes[..most_bytes].to_vec();
                 return Ok(Some(stretch));
@@ -160,9 +160,9 @@ impl Ring {
     }
 
     /// The place of the first step that follows there.
-    fn place_after(&self, revision: Revision, chain: Digest) -> Result<usize, StartOver> {
+    fn place_after(&self, revision: Revision, chain: Digest) -> Result<usize, ResyncReason> {
         let Some(place) = revision.get().checked_sub(self.base.revision.get()) else {
-            return Err(StartOver::TooFarBehind);
+            return Err(ResyncReason::TooFarBehind);
         };
         let place = usize::try_from(place).unwrap_or(usize::MAX);
         let known = match place.checked_sub(1) {
@@ -171,7 +171,7 @@ impl Ring {
         };
         match known {
             Some(known) if known.chain == chain => Ok(place),
-            Some(_) => Err(StartOver::OtherHistory),
+            Some(_) => Err(ResyncReason::OtherHistory),
             // A core that is behind has to catch up first.
             None => Ok(self.steps.len()),
         }
@@ -192,8 +192,8 @@ mod tests {
     const NODE: NodeId = NodeId::new(1);
     const ALL: usize = usize::MAX;
 
-    fn mark(revision: u64) -> Mark {
-        Mark {
+    fn mark(revision: u64) -> FeedPosition {
+        FeedPosition {
             revision: Revision::new(revision),
             chain: Digest::new(u128::from(revision) + 1_000),
             digest: Digest::new(u128::from(revision) + 2_000),
@@ -205,7 +205,7 @@ mod tests {
         let mut ring = Ring::new(mark(10), limit);
         for revision in 11..=end {
             let changes = if revision % 2 == 0 { 10 } else { 0 };
-            ring.push(RingStep {
+            ring.push(RingEntry {
                 mark: mark(revision),
                 changes: vec![revision as u8; changes],
                 notices: Vec::new(),
@@ -214,7 +214,7 @@ mod tests {
         ring
     }
 
-    fn after(ring: &Ring, revision: u64, most: usize) -> Result<Option<Stretch>, StartOver> {
+    fn after(ring: &Ring, revision: u64, most: usize) -> Result<Option<RingRange>, ResyncReason> {
         ring.after(NODE, Revision::new(revision), mark(revision).chain, 0, most)
     }
 
@@ -250,17 +250,20 @@ mod tests {
         assert!(ring.bytes <= ring.limit && ring.steps.len() >= 15);
         let oldest = ring.base.revision.get();
         assert!(after(&ring, oldest, ALL).is_ok());
-        assert_eq!(after(&ring, oldest - 1, ALL), Err(StartOver::TooFarBehind));
+        assert_eq!(
+            after(&ring, oldest - 1, ALL),
+            Err(ResyncReason::TooFarBehind)
+        );
         for revision in [oldest, oldest + 1, 60] {
             let other = ring.after(NODE, Revision::new(revision), Digest::new(1), 0, ALL);
-            assert_eq!(other, Err(StartOver::OtherHistory));
+            assert_eq!(other, Err(ResyncReason::OtherHistory));
         }
     }
 
     #[test]
     fn large_entry_does_not_reset_the_ring() {
         let mut ring = ring(20, ALL);
-        ring.push(RingStep {
+        ring.push(RingEntry {
             mark: mark(21),
             changes: vec![0; 32 << 20],
             notices: Vec::new(),
@@ -277,7 +280,7 @@ mod tests {
             epoch: Epoch::new(Revision::new(11)),
         };
         let mut ring = Ring::new(mark(10), ALL);
-        ring.push(RingStep {
+        ring.push(RingEntry {
             mark: mark(11),
             changes: Vec::new(),
             notices: vec![(NODE, notice("a")), (NodeId::new(2), notice("b"))],
@@ -307,7 +310,7 @@ mod tests {
                 },
                 epoch: Epoch::new(Revision::new(1)),
             };
-            ring.push(RingStep {
+            ring.push(RingEntry {
                 mark: mark(revision),
                 changes: Vec::new(),
                 notices: vec![(NODE, will)],
@@ -321,7 +324,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "a gap in the feed")]
     fn nothing_is_left_out() {
-        ring(12, ALL).push(RingStep {
+        ring(12, ALL).push(RingEntry {
             mark: mark(14),
             changes: Vec::new(),
             notices: Vec::new(),
@@ -330,7 +333,7 @@ mod tests {
 
     fn append(ring: &mut Ring, entries: usize, changes: &[u8]) {
         for _ in 0..entries {
-            ring.push(RingStep {
+            ring.push(RingEntry {
                 mark: mark(ring.end().revision.get() + 1),
                 changes: changes.to_vec(),
                 notices: Vec::new(),
@@ -352,7 +355,7 @@ mod tests {
         let last = read(200).unwrap().unwrap();
         assert_eq!((last.end, last.partial.len()), (mark(13), 0));
         assert_eq!(last.changes, [&changes[200..]]);
-        assert_eq!(read(251), Err(StartOver::OtherHistory));
+        assert_eq!(read(251), Err(ResyncReason::OtherHistory));
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,16 +7,16 @@ use bytes::Bytes;
 use quorate_model::cluster::rules;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::mutant::Mutant;
-use quorate_model::protocol::feed::{FeedAnswer, FeedRefusal, FeedRequest, Follow, Steps};
+use quorate_model::protocol::feed::{FeedPoll, FeedRefusal, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Request;
-use quorate_transport::{KnownPeer, Refusals};
+use quorate_transport::{KnownPeer, RefusalLog};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::log::FeedLog;
-use super::ring::Stretch;
-use super::subscribers::Followers;
+use super::ring::RingRange;
+use super::subscribers::FeedSubscribers;
 use super::transfers::Transfers;
 use crate::metrics::Role;
 use crate::state::core::Core;
@@ -31,19 +31,19 @@ const MANY_ROUTES: usize = 100_000;
 pub(crate) struct FeedServer {
     core: Core,
     log: Arc<FeedLog>,
-    followers: Arc<Followers>,
+    followers: Arc<FeedSubscribers>,
     transfers: Transfers,
     watermark: watch::Receiver<Revision>,
-    refusals: Arc<Refusals>,
+    refusals: Arc<RefusalLog>,
 }
 
 impl FeedServer {
     pub(crate) fn new(
         core: Core,
         log: Arc<FeedLog>,
-        followers: Arc<Followers>,
+        followers: Arc<FeedSubscribers>,
         watermark: watch::Receiver<Revision>,
-        refusals: Arc<Refusals>,
+        refusals: Arc<RefusalLog>,
     ) -> Self {
         Self {
             core,
@@ -57,12 +57,12 @@ impl FeedServer {
 
     pub(crate) async fn answer(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
         let answer = match FeedRequest::decode(request) {
-            Ok(_) if !self.is_member(from) => FeedAnswer::Refused(FeedRefusal::Undecided {
+            Ok(_) if !self.is_member(from) => FeedResponse::Refused(FeedRefusal::Undecided {
                 detail: String::from("this core does not know of this life of the node yet"),
             }),
             Ok(FeedRequest::Follow(follow)) => self.follow(from, follow).await,
             Ok(FeedRequest::Snapshot { piece: 0, .. }) if self.leaves_to_others(from.node) => {
-                FeedAnswer::Refused(FeedRefusal::Leads)
+                FeedResponse::Refused(FeedRefusal::Leads)
             }
             Ok(FeedRequest::Snapshot { piece, moment }) => {
                 self.followers.hear(from.life(), moment, None);
@@ -75,12 +75,12 @@ impl FeedServer {
                 self.transfers.piece(from.node, piece, image)
             }
             Ok(FeedRequest::Propose { request }) => match self.propose(from.node, &request).await {
-                Ok(outcome) => FeedAnswer::Proposed { outcome },
-                Err(refusal) => FeedAnswer::Refused(refusal),
+                Ok(outcome) => FeedResponse::Proposed { outcome },
+                Err(refusal) => FeedResponse::Refused(refusal),
             },
-            Err(error) => FeedAnswer::Refused(malformed(error)),
+            Err(error) => FeedResponse::Refused(malformed(error)),
         };
-        if let FeedAnswer::Refused(refusal) = &answer
+        if let FeedResponse::Refused(refusal) = &answer
             && matches!(
                 refusal,
                 FeedRefusal::Malformed { .. } | FeedRefusal::NotAllowed { .. }
@@ -117,7 +117,7 @@ impl FeedServer {
     }
 
     /// Returns when there is something to be told, or after a while.
-    async fn follow(&self, from: &KnownPeer, follow: Follow) -> FeedAnswer {
+    async fn follow(&self, from: &KnownPeer, follow: FeedPoll) -> FeedResponse {
         let heeded = Some(follow.heeded);
         self.followers.hear(from.life(), follow.moment, heeded);
         self.transfers.end(from.node);
@@ -130,12 +130,12 @@ impl FeedServer {
             let leased = self.followers.leased(from.node);
             let stretch = match self.log.after(from.node, &follow) {
                 Ok(stretch) => stretch,
-                Err(why) => return FeedAnswer::StartOver(why),
+                Err(why) => return FeedResponse::StartOver(why),
             };
             let stretch = self.mutated(stretch);
             let is_over = Instant::now() >= until;
             if stretch.is_some() || known > follow.watermark || is_over {
-                let nothing = Steps {
+                let nothing = FeedUpdate {
                     revision: follow.after,
                     chain: follow.chain,
                     digest: None,
@@ -146,9 +146,9 @@ impl FeedServer {
                     watermark: known,
                     leased,
                 };
-                return FeedAnswer::Steps(match stretch {
+                return FeedResponse::Steps(match stretch {
                     None => nothing,
-                    Some(stretch) => Steps {
+                    Some(stretch) => FeedUpdate {
                         revision: stretch.end.revision,
                         chain: stretch.end.chain,
                         digest: Some(stretch.end.digest),
@@ -168,7 +168,7 @@ impl FeedServer {
         }
     }
 
-    fn mutated(&self, stretch: Option<Stretch>) -> Option<Stretch> {
+    fn mutated(&self, stretch: Option<RingRange>) -> Option<RingRange> {
         let mut stretch = stretch?;
         // Not always, or nobody would get anywhere.
         let is_misled = stretch.end.revision.get().is_multiple_of(64);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 const SILENT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
-pub(crate) struct Followers {
+pub(crate) struct FeedSubscribers {
     all: Mutex<BTreeMap<NodeId, Follower>>,
     /// Somebody is further than the leader was told.
     pub(crate) progressed: Notify,
@@ -33,9 +33,9 @@ struct Follower {
 }
 
 /// What the leader is to know of: the lives, with the question that each was heard by.
-pub(crate) type Heard = Vec<(Origin, u64)>;
+pub(crate) type SubscriberReport = Vec<(Origin, u64)>;
 
-impl Followers {
+impl FeedSubscribers {
     /// Takes note of a question, and of how far it says that the node is.
     pub(crate) fn hear(&self, from: Origin, moment: u64, heeded: Option<Revision>) {
         let mut all = self.locked();
@@ -65,7 +65,7 @@ impl Followers {
     }
 
     /// Those who have been heard of since the leader was told. Forgets who is silent.
-    pub(crate) fn heard(&self) -> Heard {
+    pub(crate) fn heard(&self) -> SubscriberReport {
         let mut all = self.locked();
         all.retain(|_, follower| follower.heard.elapsed() < SILENT);
         let heard = all.iter().filter(|(_, it)| it.leased != Some(it.moment));
@@ -77,7 +77,7 @@ impl Followers {
     }
 
     /// The leader has heard of them by those questions, and these lives go on.
-    pub(crate) fn lease(&self, heard: &Heard, lives: &[Origin]) {
+    pub(crate) fn lease(&self, heard: &SubscriberReport, lives: &[Origin]) {
         let lives: BTreeSet<&Origin> = lives.iter().collect();
         let mut all = self.locked();
         for (life, moment) in heard.iter().filter(|(life, _)| lives.contains(life)) {

@@ -5,8 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_model::ids::NodeId;
-use quorate_model::protocol::feed::{FeedAnswer, FeedRefusal};
-use quorate_model::state::StateImage;
+use quorate_model::protocol::feed::{FeedRefusal, FeedResponse};
+use quorate_model::state::StateSnapshot;
 use tokio::time::Instant;
 
 /// A transfer that nobody goes on with is given up: it holds a state of the past.
@@ -20,7 +20,7 @@ pub(crate) struct Transfers {
 
 #[derive(Debug)]
 struct Transfer {
-    image: StateImage,
+    image: StateSnapshot,
     /// The piece that comes next.
     next: u32,
     /// The one before it, for whom its answer did not reach.
@@ -40,19 +40,19 @@ impl Transfers {
         &self,
         node: NodeId,
         piece: u32,
-        image: impl FnOnce() -> StateImage,
-    ) -> FeedAnswer {
+        image: impl FnOnce() -> StateSnapshot,
+    ) -> FeedResponse {
         // Taken out meanwhile: others need not wait until the piece is made.
         let mut transfer = match piece {
             0 => Transfer::new(image()),
             _ => match locked(&self.by_node).remove(&node) {
                 Some(transfer) => transfer,
-                None => return FeedAnswer::Refused(FeedRefusal::NoSuchPiece { piece }),
+                None => return FeedResponse::Refused(FeedRefusal::NoSuchPiece { piece }),
             },
         };
         let answer = match transfer.piece(piece) {
-            Some(Piece { bytes, is_last }) => FeedAnswer::Piece { bytes, is_last },
-            None => FeedAnswer::Refused(FeedRefusal::NoSuchPiece { piece }),
+            Some(Piece { bytes, is_last }) => FeedResponse::Piece { bytes, is_last },
+            None => FeedResponse::Refused(FeedRefusal::NoSuchPiece { piece }),
         };
         self.forget_abandoned();
         locked(&self.by_node).insert(node, transfer);
@@ -85,7 +85,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Transfer {
-    fn new(image: StateImage) -> Self {
+    fn new(image: StateSnapshot) -> Self {
         Self {
             image,
             next: 0,
@@ -123,7 +123,7 @@ mod tests {
         let transfers = Transfers::default();
         let state = ClusterState::new(1);
         let piece = |piece| transfers.piece(NODE, piece, || state.view_image());
-        let refused = |piece| FeedAnswer::Refused(FeedRefusal::NoSuchPiece { piece });
+        let refused = |piece| FeedResponse::Refused(FeedRefusal::NoSuchPiece { piece });
         assert_eq!(piece(1), refused(1));
         let mut restoring = RestoringView::default();
         let mut number = 0;
@@ -131,7 +131,7 @@ mod tests {
             let first = piece(number);
             assert_eq!(piece(number), first);
             assert_eq!(piece(number + 2), refused(number + 2));
-            let FeedAnswer::Piece { bytes, is_last } = first else {
+            let FeedResponse::Piece { bytes, is_last } = first else {
                 panic!("{first:?}");
             };
             restoring.take(&bytes).unwrap();

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{Origin, Revision};
-use quorate_model::protocol::control::{ControlAnswer, ControlRequest};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::state::command::Command;
 use quorate_transport::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::api::control::{self, Control};
-use crate::feed::{Followers, Heard};
+use crate::api::control::{self, ControlService};
+use crate::feed::{FeedSubscribers, SubscriberReport};
 use crate::metrics::Role;
 use crate::state::observer::ApplyObserver;
 
@@ -22,15 +22,15 @@ const LOOK: Duration = Duration::from_millis(500);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The parts of a core that speak with the leader about replicants.
-pub(crate) struct Pulse {
-    pub(crate) control: Arc<Control>,
-    pub(crate) followers: Arc<Followers>,
+pub(crate) struct LeaseAgent {
+    pub(crate) control: Arc<ControlService>,
+    pub(crate) followers: Arc<FeedSubscribers>,
     /// This node, if it serves clients itself.
     pub(crate) own: Option<Origin>,
     pub(crate) observer: Arc<dyn ApplyObserver>,
     pub(crate) watermark: watch::Sender<Revision>,
     /// What the leader has granted last.
-    pub(crate) granted: watch::Sender<Option<Arc<Grant>>>,
+    pub(crate) granted: watch::Sender<Option<Arc<LeaseGrant>>>,
     /// How many entries this node has heeded, if it serves clients.
     pub(crate) heeded: watch::Sender<u64>,
     /// Until when this node may serve clients.
@@ -40,14 +40,14 @@ pub(crate) struct Pulse {
 /// Leases of this node and of those who follow it. They count once all is known here that was
 /// decided before: others may have got their clients meanwhile.
 #[derive(Debug)]
-pub(crate) struct Grant {
+pub(crate) struct LeaseGrant {
     asked: Instant,
-    heard: Heard,
+    heard: SubscriberReport,
     lives: Vec<Origin>,
     decided: Revision,
 }
 
-impl Grant {
+impl LeaseGrant {
     /// The next one that counts, by the number of entries that are known; none at the end. It
     /// may be one of many, if they come faster than it is known what they need.
     async fn next(
@@ -62,7 +62,7 @@ impl Grant {
     }
 }
 
-impl Pulse {
+impl LeaseAgent {
     /// Has the leader know once a second who lives.
     pub(crate) async fn renew(self: Arc<Self>) {
         let interval = self.control.core.config().timing.lease_renewal;
@@ -74,12 +74,12 @@ impl Pulse {
             if !lives.is_empty() {
                 let asked = Instant::now();
                 let answer = self.ask(ControlRequest::Renew { lives }).await;
-                let Some(ControlAnswer::Renewed { lives, decided }) = answer else {
+                let Some(ControlResponse::Renewed { lives, decided }) = answer else {
                     backoff.wait().await;
                     continue;
                 };
                 backoff.reset();
-                self.granted.send_replace(Some(Arc::new(Grant {
+                self.granted.send_replace(Some(Arc::new(LeaseGrant {
                     asked,
                     heard,
                     lives,
@@ -98,7 +98,7 @@ impl Pulse {
     pub(crate) async fn lease_followers(self: Arc<Self>) {
         let mut granted = self.granted.subscribe();
         let mut applied = self.control.core.watch_applied();
-        while let Some(grant) = Grant::next(&mut granted, &mut applied).await {
+        while let Some(grant) = LeaseGrant::next(&mut granted, &mut applied).await {
             self.followers.lease(&grant.heard, &grant.lives);
         }
     }
@@ -108,7 +108,7 @@ impl Pulse {
         let lease = self.control.core.config().timing.lease;
         let mut granted = self.granted.subscribe();
         let mut heeded = self.heeded.subscribe();
-        while let Some(grant) = Grant::next(&mut granted, &mut heeded).await {
+        while let Some(grant) = LeaseGrant::next(&mut granted, &mut heeded).await {
             if self.own.is_some_and(|own| grant.lives.contains(&own)) {
                 self.serves_until.send_replace(Some(grant.asked + lease));
             }
@@ -130,7 +130,7 @@ impl Pulse {
             }
             if !heeded.is_empty() {
                 let answer = self.ask(ControlRequest::Progress { heeded }).await;
-                let Some(ControlAnswer::Watermark(revision)) = answer else {
+                let Some(ControlResponse::Watermark(revision)) = answer else {
                     backoff.wait().await;
                     self.followers.tell_all_again();
                     continue;
@@ -151,7 +151,7 @@ impl Pulse {
         loop {
             let known = *self.watermark.borrow();
             match self.ask(ControlRequest::Watermark { known }).await {
-                Some(ControlAnswer::Watermark(revision)) => {
+                Some(ControlResponse::Watermark(revision)) => {
                     backoff.reset();
                     self.raise(revision);
                 }
@@ -218,7 +218,7 @@ impl Pulse {
     }
 
     /// None if there is no leader, or it does not answer.
-    async fn ask(&self, request: ControlRequest) -> Option<ControlAnswer> {
+    async fn ask(&self, request: ControlRequest) -> Option<ControlResponse> {
         let core = &self.control.core;
         let leader = core.metrics().leader?;
         if leader == core.node() {
@@ -244,7 +244,7 @@ mod tests {
         let granted = watch::Sender::default();
         let known = watch::Sender::new(3);
         let grant = |decided| {
-            granted.send_replace(Some(Arc::new(Grant {
+            granted.send_replace(Some(Arc::new(LeaseGrant {
                 asked: Instant::now(),
                 heard: Vec::new(),
                 lives: Vec::new(),
@@ -252,7 +252,7 @@ mod tests {
             })));
         };
         let (mut grants, mut entries) = (granted.subscribe(), known.subscribe());
-        let mut next = pin!(Grant::next(&mut grants, &mut entries));
+        let mut next = pin!(LeaseGrant::next(&mut grants, &mut entries));
         assert!(next.as_mut().now_or_never().is_none());
         // The entries 0 to 2 are known.
         grant(3);

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 #[derive(Debug)]
-pub(crate) struct Leases {
+pub(crate) struct LeaseTable {
     expiry: Duration,
     ledger: Mutex<Ledger>,
     watermark: watch::Sender<Revision>,
@@ -41,7 +41,7 @@ struct Ledger {
     order: BTreeSet<(Revision, NodeId)>,
 }
 
-impl Leases {
+impl LeaseTable {
     pub(crate) fn new(expiry: Duration) -> Self {
         Self {
             expiry,
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn a_lease_that_is_over_stays_so_unless_nobody_could_be_heard() {
         let expiry = Duration::from_secs(6);
-        let leases = Leases::new(expiry);
+        let leases = LeaseTable::new(expiry);
         let life = Origin {
             node: NodeId::new(1),
             incarnation: Incarnation::new(3),

@@ -6,38 +6,38 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_model::cluster::candidate::{Admission, Candidate};
-use quorate_model::cluster::probe::Sighting;
+use quorate_model::cluster::candidate::{Candidate, JoinCredential};
+use quorate_model::cluster::probe::ProbeResponse;
 use quorate_model::cluster::rules::TokenRefusal;
 use quorate_model::ids::{ClusterId, NodeId, TokenId};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Rejection;
 use quorate_transport::admission::{
-    AdmissionAnswer, AdmissionRefusal, AdmissionRequest, Admitted, Application, KnownCores,
-    MeetingAnswer, PeerHint, Proof, Question,
+    AdmissionRefusal, AdmissionRequest, AdmissionResponse, Admitted, JoinApplication, KnownCores,
+    PeerHint, ProbeReply, ProbeRequest, Proof,
 };
 use quorate_transport::{NodePublicKey, PeerIdentity, Prover, SessionBinding, is_proof_of};
 use rustls_pki_types::CertificateDer;
 
-use crate::node::core_node::World;
+use crate::node::core_node::NodeContext;
 use crate::node::identity::oldest_authority;
 use crate::node::platform::FaultPoint;
 use crate::state::core::Core;
 
-pub(crate) struct Door {
+pub(crate) struct AdmissionService {
     pub(crate) core: Core,
     pub(crate) cluster: ClusterId,
-    pub(crate) world: Arc<World>,
+    pub(crate) world: Arc<NodeContext>,
 }
 
-impl Door {
+impl AdmissionService {
     fn timeout(&self) -> Duration {
         self.core.config().timing.admission_timeout
     }
 
     pub(crate) async fn answer(&self, session: &SessionBinding, request: &[u8]) -> Bytes {
-        if let Ok(question) = Question::decode(request) {
+        if let Ok(question) = ProbeRequest::decode(request) {
             return self.meet(session, &question).encode();
         }
         let request = match AdmissionRequest::decode(request) {
@@ -55,16 +55,16 @@ impl Door {
         if !refusal.is_passing() {
             self.world.refusals.request(name, &refusal.to_string());
         }
-        AdmissionAnswer::Refused(refusal).encode()
+        AdmissionResponse::Refused(refusal).encode()
     }
 
     /// For one that looks for a cluster.
-    fn meet(&self, session: &SessionBinding, question: &Question) -> MeetingAnswer {
+    fn meet(&self, session: &SessionBinding, question: &ProbeRequest) -> ProbeReply {
         let settings = &self.world.settings;
         let is_joining = self.world.is_joining.load(Relaxed);
         match self.world.check_question(question, session) {
-            Ok(tag) => MeetingAnswer::Met {
-                sighting: Sighting {
+            Ok(tag) => ProbeReply::Met {
+                sighting: ProbeResponse {
                     node: self.core.node(),
                     name: settings.name.clone(),
                     roles: settings.roles,
@@ -75,7 +75,7 @@ impl Door {
                 },
                 tag,
             },
-            Err(refusal) => MeetingAnswer::Refused(refusal),
+            Err(refusal) => ProbeReply::Refused(refusal),
         }
     }
 
@@ -83,7 +83,7 @@ impl Door {
         &self,
         session: &SessionBinding,
         request: AdmissionRequest,
-    ) -> Result<AdmissionAnswer, AdmissionRefusal> {
+    ) -> Result<AdmissionResponse, AdmissionRefusal> {
         if self.world.is_joining.load(Relaxed) {
             return Err(undecided(
                 "the node that was asked is about to join another cluster",
@@ -94,11 +94,11 @@ impl Door {
         let admission = self.check(session, request.application()).await?;
         match request {
             AdmissionRequest::Cores(application) => {
-                Ok(AdmissionAnswer::Cores(self.cores(session, &application)?))
+                Ok(AdmissionResponse::Cores(self.cores(session, &application)?))
             }
             AdmissionRequest::Admit(application) => {
                 let admitted = self.admit(application.candidate, admission).await?;
-                Ok(AdmissionAnswer::Admitted(Box::new(admitted)))
+                Ok(AdmissionResponse::Admitted(Box::new(admitted)))
             }
         }
     }
@@ -108,8 +108,8 @@ impl Door {
     async fn check(
         &self,
         session: &SessionBinding,
-        application: &Application,
-    ) -> Result<Admission, AdmissionRefusal> {
+        application: &JoinApplication,
+    ) -> Result<JoinCredential, AdmissionRefusal> {
         let candidate = &application.candidate;
         let key = NodePublicKey::new(candidate.key);
         if !key.is_proof(session, &application.possession) {
@@ -120,11 +120,11 @@ impl Door {
         match &application.proof {
             Proof::Token { id, signature } => {
                 self.check_token(candidate, *id, session, signature).await?;
-                Ok(Admission::Token(*id))
+                Ok(JoinCredential::Token(*id))
             }
             Proof::Cookie { tag } => match &self.world.settings.cookie {
                 Some(cookie) if cookie.is_proof(Prover::Joiner, session, tag) => {
-                    Ok(Admission::Cookie)
+                    Ok(JoinCredential::Cookie)
                 }
                 _ => Err(AdmissionRefusal::WrongCookie),
             },
@@ -132,7 +132,7 @@ impl Door {
     }
 
     /// As a member it could not speak to this core with others.
-    fn check_certificates(&self, application: &Application) -> Result<(), AdmissionRefusal> {
+    fn check_certificates(&self, application: &JoinApplication) -> Result<(), AdmissionRefusal> {
         let Some(own) = &self.world.settings.pki else {
             return Ok(());
         };
@@ -175,7 +175,7 @@ impl Door {
     fn cores(
         &self,
         session: &SessionBinding,
-        application: &Application,
+        application: &JoinApplication,
     ) -> Result<KnownCores, AdmissionRefusal> {
         let node = application.candidate.id;
         let cookie_tag = match (&application.proof, &self.world.settings.cookie) {
@@ -198,7 +198,7 @@ impl Door {
     async fn admit(
         &self,
         candidate: Candidate,
-        admission: Admission,
+        admission: JoinCredential,
     ) -> Result<Admitted, AdmissionRefusal> {
         self.world.surroundings.reach(FaultPoint::AdmitProposing);
         let command = Command::AddMember {

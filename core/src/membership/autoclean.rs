@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use quorate_model::cluster::member::{Liveness, Member};
 use quorate_model::cluster::node_name::NodeName;
-use quorate_model::cluster::rules::{AutocleanPolicy, CoreTier, to_forget};
+use quorate_model::cluster::rules::{AutocleanPolicy, VoterHealth, to_forget};
 use quorate_model::ids::{NodeId, Timestamp};
 use tokio::time::Instant;
 
-use crate::api::control::Control;
+use crate::api::control::ControlService;
 use crate::metrics::Role;
 use crate::state::clock::WallClock;
-use crate::state::cluster_time::CommonTime;
+use crate::state::cluster_time::ClusterTime;
 
 /// Nodes are forgotten after minutes at the earliest.
 const LOOK: Duration = Duration::from_secs(1);
 
 struct Cleaner {
-    control: Arc<Control>,
-    time: Arc<CommonTime>,
+    control: Arc<ControlService>,
+    time: Arc<ClusterTime>,
     policy: AutocleanPolicy,
     /// Since when this core leads.
     led: Option<Instant>,
@@ -29,7 +29,7 @@ struct Cleaner {
     silent: BTreeMap<NodeId, Instant>,
 }
 
-pub(crate) async fn run(control: Arc<Control>, time: Arc<CommonTime>) {
+pub(crate) async fn run(control: Arc<ControlService>, time: Arc<ClusterTime>) {
     let policy = control.core.config().autoclean;
     if policy == AutocleanPolicy::NEVER {
         return;
@@ -58,7 +58,7 @@ impl Cleaner {
         self.listen().await;
         // Whether somebody is due by time; who answers now is asked for only then.
         let voters = self.control.core.metrics().voters.clone();
-        let all = CoreTier {
+        let all = VoterHealth {
             alive: voters.clone(),
             voters,
         };
@@ -94,7 +94,7 @@ impl Cleaner {
         self.silent.retain(|core, _| metrics.voters.contains(core));
     }
 
-    fn due(&self, tier: &CoreTier) -> Vec<NodeName> {
+    fn due(&self, tier: &VoterHealth) -> Vec<NodeName> {
         let now = self.time.now();
         let members = self.control.core.read_stale(|state| {
             let members = state.view().members().filter(|member| !member.retiring);

@@ -15,22 +15,22 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::ids::{NodeId, Timestamp};
-use quorate_model::protocol::control::{Certified, Held};
+use quorate_model::protocol::control::{HeldCredentials, IssuedCredentials};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Rejection;
 use quorate_transport::admission::StoredCredentials;
 use quorate_transport::{
-    Authority, CLOCK_SKEW, NODE_LIFETIME, NodeKey, NodePublicKey, PeerIdentity,
+    CLOCK_SKEW, CertificateAuthority, NODE_LIFETIME, NodeKey, NodePublicKey, PeerIdentity,
 };
 
-use crate::api::control::Control;
+use crate::api::control::ControlService;
 use crate::api::queries::QueryError;
 use crate::membership::admission::trusted_authorities;
-use crate::node::active_member::Life;
+use crate::node::active_member::ActiveMember;
 use crate::node::core_node::{CoreNode, Inner};
 use crate::node::error::NodeError;
-use crate::node::identity::{Membership, Standing, authority};
+use crate::node::identity::{Membership, MembershipState, authority};
 use crate::node::platform::FaultPoint;
 
 /// What is to be done about a node's credentials.
@@ -67,7 +67,7 @@ fn due(stored: &StoredCredentials, known: &[(u32, Vec<u8>)], now: Timestamp) -> 
 }
 
 /// Keeps this node's credentials as they should be.
-pub(crate) async fn keep(inner: Arc<Inner>, life: Arc<Life>) {
+pub(crate) async fn keep(inner: Arc<Inner>, life: Arc<ActiveMember>) {
     if inner.world.settings.pki.is_some() {
         // The operator renews those.
         return;
@@ -104,10 +104,10 @@ pub(crate) async fn keep(inner: Arc<Inner>, life: Arc<Life>) {
 /// What a replicant's credentials lack, by those of this core: it takes the certificate of
 /// an authority when the cores do.
 pub(crate) fn certify(
-    control: &Control,
+    control: &ControlService,
     node: NodeId,
-    held: &Held,
-) -> Result<Option<Certified>, String> {
+    held: &HeldCredentials,
+) -> Result<Option<IssuedCredentials>, String> {
     let (now, signer) = (control.clock.now(), control.authority.load(Relaxed));
     let issue = |state: &ClusterState| {
         let known = trusted_authorities(state);
@@ -127,7 +127,7 @@ pub(crate) fn certify(
         let identity = PeerIdentity::of_node(cluster.id, node, member.roles);
         let key = NodePublicKey::new(member.key);
         let issued = authority.issue(&identity, &key, now);
-        Ok(Some(Certified {
+        Ok(Some(IssuedCredentials {
             certificate: issued.map_err(|error| error.to_string())?.to_vec(),
             authorities: with_signer_first(known, signer),
             issued: now,
@@ -146,7 +146,7 @@ fn is_untimely(issued: Timestamp, now: Timestamp) -> bool {
 
 /// Whether every other core, and every replicant that is there, says that it trusts the
 /// newest authority.
-async fn is_trusted_by_all(life: &Life, known: &[(u32, Vec<u8>)]) -> bool {
+async fn is_trusted_by_all(life: &ActiveMember, known: &[(u32, Vec<u8>)]) -> bool {
     let newest = known.last().map_or(0, |(serial, _)| *serial);
     let others = life.core.read_stale(|state| {
         let members = state.view().members();
@@ -166,7 +166,7 @@ async fn is_trusted_by_all(life: &Life, known: &[(u32, Vec<u8>)]) -> bool {
 
 async fn trust(
     inner: &Arc<Inner>,
-    life: &Life,
+    life: &ActiveMember,
     membership: &Membership,
     known: Vec<(u32, Vec<u8>)>,
 ) -> Result<(), NodeError> {
@@ -178,7 +178,7 @@ async fn trust(
 
 async fn renew(
     inner: &Arc<Inner>,
-    life: &Life,
+    life: &ActiveMember,
     membership: &Membership,
     known: Vec<(u32, Vec<u8>)>,
     signer: u32,
@@ -209,14 +209,14 @@ fn with_signer_first(mut known: Vec<(u32, Vec<u8>)>, signer: u32) -> Vec<(u32, V
 
 async fn put(
     inner: &Arc<Inner>,
-    life: &Life,
+    life: &ActiveMember,
     credentials: StoredCredentials,
 ) -> Result<(), NodeError> {
     let loaded = credentials.load()?;
     let (signer, trusted) = (credentials.signer(), credentials.newest_trusted());
     inner
         .change(|identity| {
-            if let Standing::In(membership) = &mut identity.standing {
+            if let MembershipState::In(membership) = &mut identity.standing {
                 membership.credentials = credentials;
             }
         })
@@ -241,7 +241,8 @@ impl CoreNode {
         let membership = identity.membership().ok_or(QueryError::NotInCluster)?;
         let status = self.confirmed_status().await?;
         let serial = status.authority + 1;
-        let made = Authority::make(membership.cluster, serial, self.inner.world.clock.now());
+        let made =
+            CertificateAuthority::make(membership.cluster, serial, self.inner.world.clock.now());
         let authority = made.map_err(|error| QueryError::Internal(error.to_string()))?;
         self.propose(Command::AddAuthority {
             serial,

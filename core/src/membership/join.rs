@@ -17,15 +17,17 @@ use quorate_model::cluster::candidate::Candidate;
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::LogLayout;
 use quorate_model::state::ClusterState;
-use quorate_transport::admission::{Admission, Applicant, AskError, Asking, places};
-use quorate_transport::{JoinToken, NodeKey, VisitError};
+use quorate_transport::admission::{
+    AdmissionClient, AdmissionError, AdmissionGrant, Applicant, places,
+};
+use quorate_transport::{JoinConnectionError, JoinToken, NodeKey};
 
 use crate::bootstrap::startup::new_node_id;
-use crate::membership::join_error::{JoinError, Sequel};
-use crate::membership::operation::{Step, Work};
+use crate::membership::join_error::{JoinError, RetryDecision};
+use crate::membership::operation::{MembershipOperation, OperationStep};
 use crate::node::core_node::{CoreNode, Inner, NodeSettings};
 use crate::node::error::NodeError;
-use crate::node::identity::{Membership, PendingJoin, Stage, Standing};
+use crate::node::identity::{MemberStage, Membership, MembershipState, PendingJoin};
 use crate::node::platform::FaultPoint;
 
 /// Between two attempts.
@@ -35,7 +37,7 @@ const MOST_NAMED: usize = 16;
 
 /// What an operator asks for.
 #[derive(Debug, Clone)]
-pub struct JoinOrder {
+pub struct JoinOptions {
     /// Where a core of the cluster is: host and port.
     pub core: String,
     pub token: Option<JoinToken>,
@@ -47,15 +49,15 @@ impl CoreNode {
     /// Begins to join, when nothing speaks against it here; [`CoreNode::watch_work`]
     /// tells how it goes on. While a join is unanswered, what is ordered is added to
     /// it: another core to ask, another token, the leave to wipe.
-    pub async fn join(&self, order: JoinOrder) -> Result<(), JoinError> {
+    pub async fn join(&self, order: JoinOptions) -> Result<(), JoinError> {
         self.join_if(order, |_| true).await
     }
 
     /// Not if the node stands otherwise by the time at which it would begin.
     pub(crate) async fn join_if(
         &self,
-        order: JoinOrder,
-        may: fn(&Standing) -> bool,
+        order: JoinOptions,
+        may: fn(&MembershipState) -> bool,
     ) -> Result<(), JoinError> {
         let node = self.clone();
         let begun = self
@@ -66,8 +68,8 @@ impl CoreNode {
 
     async fn begin_to_join(
         &self,
-        order: JoinOrder,
-        may: fn(&Standing) -> bool,
+        order: JoinOptions,
+        may: fn(&MembershipState) -> bool,
     ) -> Result<(), JoinError> {
         let inner = &self.inner;
         if !inner.world.settings.roles.is_core() {
@@ -83,12 +85,12 @@ impl CoreNode {
         }
         let is_arriving = identity
             .membership()
-            .is_some_and(|it| it.stage == Stage::Joining);
+            .is_some_and(|it| it.stage == MemberStage::Joining);
         if is_arriving {
             return Err(JoinError::Busy);
         }
         if order.token.is_none() && inner.world.settings.cookie.is_none() {
-            return Err(AskError::NoProof.into());
+            return Err(AdmissionError::NoProof.into());
         }
         inner.check_alone(order.may_wipe)?;
         let key = NodeKey::generate().map_err(|error| JoinError::Node(error.to_string()))?;
@@ -107,7 +109,9 @@ impl CoreNode {
             .await
             .map_err(|error| JoinError::Node(error.to_string()))?;
         inner.world.surroundings.reach(FaultPoint::JoinIntended);
-        inner.work.send_replace(Some(Work::at(Step::Asking)));
+        inner
+            .work
+            .send_replace(Some(MembershipOperation::at(OperationStep::Asking)));
         inner.spawn(run(Arc::clone(inner), node));
         Ok(())
     }
@@ -132,9 +136,9 @@ impl CoreNode {
         } else {
             String::from("gave up joining; the cluster has not let this node in")
         };
-        inner.work.send_replace(Some(Work {
+        inner.work.send_replace(Some(MembershipOperation {
             outcome: Some(Ok(told)),
-            ..Work::at(Step::GivingUp)
+            ..MembershipOperation::at(OperationStep::GivingUp)
         }));
         Ok(())
     }
@@ -144,7 +148,7 @@ fn secret(token: &JoinToken) -> SecretKey {
     SecretKey::new(token.reveal().into_bytes())
 }
 
-fn token(pending: &PendingJoin) -> Result<Option<JoinToken>, AskError> {
+fn token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionError> {
     let token = pending.token.as_ref().map(|token| {
         let text = String::from_utf8_lossy(token.as_bytes());
         text.parse::<JoinToken>()
@@ -152,7 +156,7 @@ fn token(pending: &PendingJoin) -> Result<Option<JoinToken>, AskError> {
     Ok(token.transpose()?)
 }
 
-fn candidate(settings: &NodeSettings, pending: &PendingJoin) -> Result<Candidate, AskError> {
+fn candidate(settings: &NodeSettings, pending: &PendingJoin) -> Result<Candidate, AdmissionError> {
     let key = NodeKey::restore(pending.key.as_bytes())?;
     Ok(Candidate {
         id: pending.node,
@@ -188,15 +192,15 @@ pub(crate) async fn run(inner: Arc<Inner>, node: NodeId) {
         }
         is_hopeful |= error.is_passing();
         let pause = match error.sequel(pending.may_be_admitted(), is_hopeful) {
-            Sequel::End => match inner.conclude(&pending, error).await {
+            RetryDecision::End => match inner.conclude(&pending, error).await {
                 true => return,
                 false => continue,
             },
-            Sequel::AskAgain => {
+            RetryDecision::AskAgain => {
                 inner.tell_obstacle(&error);
                 PAUSE
             }
-            Sequel::AwaitOrder => {
+            RetryDecision::AwaitOrder => {
                 tracing::warn!(%error, "the join that was begun waits for an operator");
                 inner.tell_outcome(error);
                 Duration::MAX
@@ -219,7 +223,7 @@ impl Inner {
             .filter(|pending| pending.node == node)
     }
 
-    async fn ask_also(self: &Arc<Self>, order: JoinOrder) -> Result<(), JoinError> {
+    async fn ask_also(self: &Arc<Self>, order: JoinOptions) -> Result<(), JoinError> {
         let changed = self.change(|identity| {
             let Some(pending) = &mut identity.joining else {
                 return;
@@ -235,7 +239,8 @@ impl Inner {
         changed
             .await
             .map_err(|error| JoinError::Node(error.to_string()))?;
-        self.work.send_replace(Some(Work::at(Step::Asking)));
+        self.work
+            .send_replace(Some(MembershipOperation::at(OperationStep::Asking)));
         self.more.notify_one();
         Ok(())
     }
@@ -246,9 +251,9 @@ impl Inner {
         let pending = self.pending(node)?;
         self.work.send_modify(|work| {
             let obstacle = work.take().and_then(|work| work.obstacle);
-            *work = Some(Work {
+            *work = Some(MembershipOperation {
                 obstacle,
-                ..Work::at(Step::Asking)
+                ..MembershipOperation::at(OperationStep::Asking)
             });
         });
         Some(pending)
@@ -270,7 +275,8 @@ impl Inner {
         let pending = self.pending(node).ok_or(JoinError::GivenUp)?;
         // While the answer was on its way somebody may have used this node.
         self.check_alone(pending.may_wipe)?;
-        self.work.send_replace(Some(Work::at(Step::Switching)));
+        self.work
+            .send_replace(Some(MembershipOperation::at(OperationStep::Switching)));
         self.end_life().await;
         if *self.is_stopping.borrow() {
             return Err(JoinError::Stopping);
@@ -314,11 +320,11 @@ impl Inner {
             now: self.world.clock.now(),
         };
         let socket = self.world.surroundings.bind_for_visit();
-        let socket = socket.map_err(|error| AskError::Visit {
+        let socket = socket.map_err(|error| AdmissionError::Visit {
             core: place.name.clone(),
-            error: VisitError::Endpoint(error.to_string()),
+            error: JoinConnectionError::Endpoint(error.to_string()),
         })?;
-        let asking = Asking::begin(applicant, place, socket).await?;
+        let asking = AdmissionClient::begin(applicant, place, socket).await?;
         let known = asking.cores().await?;
         if !pending.may_be_admitted() {
             self.check_alone(pending.may_wipe)?;
@@ -339,7 +345,7 @@ impl Inner {
         self.membership(asking.admit().await?, pending.node)
     }
 
-    fn membership(&self, admission: Admission, node: NodeId) -> Result<Membership, JoinError> {
+    fn membership(&self, admission: AdmissionGrant, node: NodeId) -> Result<Membership, JoinError> {
         let Some(election_slot) = admission.election_slot else {
             return Err(JoinError::Node(String::from("a core has no election slot")));
         };
@@ -351,7 +357,7 @@ impl Inner {
             node,
             roles: settings.roles,
             election_slot,
-            stage: Stage::Joining,
+            stage: MemberStage::Joining,
             credentials: admission.credentials,
             peers: admission.peers,
         })
@@ -363,7 +369,7 @@ impl Inner {
         self.world.surroundings.reach(FaultPoint::JoinStoreMade);
         self.change(|identity| {
             identity.joining = None;
-            identity.standing = Standing::In(membership);
+            identity.standing = MembershipState::In(membership);
         })
         .await?;
         self.world.surroundings.reach(FaultPoint::JoinSwitched);
@@ -391,7 +397,7 @@ impl Inner {
     fn tell_obstacle(&self, error: &JoinError) {
         let obstacle = Some(error.to_string());
         let is_news = self.work.send_if_modified(|work| {
-            let work = work.get_or_insert(Work::at(Step::Asking));
+            let work = work.get_or_insert(MembershipOperation::at(OperationStep::Asking));
             let is_news = work.obstacle != obstacle;
             work.obstacle = obstacle;
             is_news
@@ -403,7 +409,7 @@ impl Inner {
 
     fn tell_outcome(&self, error: JoinError) {
         self.work.send_modify(|work| {
-            let work = work.get_or_insert(Work::at(Step::Asking));
+            let work = work.get_or_insert(MembershipOperation::at(OperationStep::Asking));
             work.outcome = Some(Err(error.into()));
         });
     }

@@ -1,6 +1,6 @@
 //! Why joins fail, and which failures end them.
 
-use quorate_transport::admission::AskError;
+use quorate_transport::admission::AdmissionError;
 
 /// Why a node did not join.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -16,7 +16,7 @@ pub enum JoinError {
     #[error("this node has data of its own ({what}), which joining would remove")]
     HasData { what: String },
     #[error(transparent)]
-    Asking(#[from] AskError),
+    Asking(#[from] AdmissionError),
     #[error("the join was given up")]
     GivenUp,
     #[error("the cluster has removed this node before it was through with joining")]
@@ -29,7 +29,7 @@ pub enum JoinError {
 
 /// How a join goes on after an attempt that did not succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sequel {
+pub(crate) enum RetryDecision {
     /// It is over, and this node is in no other cluster.
     End,
     AskAgain,
@@ -45,31 +45,31 @@ impl JoinError {
     /// A node that may have been admitted takes nothing but a word of the cluster for
     /// a refusal. One of another cluster has none to say, and may be there since the
     /// cluster's own has moved or left.
-    pub(crate) fn sequel(&self, may_be_admitted: bool, is_hopeful: bool) -> Sequel {
+    pub(crate) fn sequel(&self, may_be_admitted: bool, is_hopeful: bool) -> RetryDecision {
         let Self::Asking(error) = self else {
             return match may_be_admitted {
-                true => Sequel::AwaitOrder,
-                false => Sequel::End,
+                true => RetryDecision::AwaitOrder,
+                false => RetryDecision::End,
             };
         };
         match error {
-            _ if error.is_passing() => Sequel::AskAgain,
-            AskError::Refused { refusal, .. } if !refusal.is_doubtful() => Sequel::End,
-            AskError::Visit { .. }
-            | AskError::TowardsReplicant { .. }
-            | AskError::Itself { .. }
-            | AskError::OtherPki { .. }
-            | AskError::NoPki { .. }
-            | AskError::Unanswered { .. }
-            | AskError::Refused { .. }
-            | AskError::NoCookieBack { .. }
-            | AskError::Unusable { .. }
+            _ if error.is_passing() => RetryDecision::AskAgain,
+            AdmissionError::Refused { refusal, .. } if !refusal.is_doubtful() => RetryDecision::End,
+            AdmissionError::Visit { .. }
+            | AdmissionError::TowardsReplicant { .. }
+            | AdmissionError::Itself { .. }
+            | AdmissionError::OtherPki { .. }
+            | AdmissionError::NoPki { .. }
+            | AdmissionError::Unanswered { .. }
+            | AdmissionError::Refused { .. }
+            | AdmissionError::NoCookieBack { .. }
+            | AdmissionError::Unusable { .. }
                 if may_be_admitted || is_hopeful =>
             {
-                Sequel::AskAgain
+                RetryDecision::AskAgain
             }
-            _ if may_be_admitted => Sequel::AwaitOrder,
-            _ => Sequel::End,
+            _ if may_be_admitted => RetryDecision::AwaitOrder,
+            _ => RetryDecision::End,
         }
     }
 }
@@ -78,14 +78,14 @@ impl JoinError {
 mod tests {
     use quorate_model::cluster::rules::TokenRefusal;
     use quorate_transport::admission::AdmissionRefusal;
-    use quorate_transport::{NoCommonProtocol, PROTOCOLS, VisitError};
+    use quorate_transport::{JoinConnectionError, NoCommonProtocol, PROTOCOLS};
 
     use super::*;
 
     #[test]
     fn only_the_clusters_word_ends_a_join_that_may_have_succeeded() {
         let core = || String::from("core1:4370");
-        let refused = |refusal| AskError::Refused {
+        let refused = |refusal| AdmissionError::Refused {
             core: core(),
             refusal,
         };
@@ -93,83 +93,87 @@ mod tests {
             detail: String::new(),
         });
         let detail = String::new;
-        let error = || VisitError::Closed(String::new());
+        let error = || JoinConnectionError::Closed(String::new());
         // Before anything was asked, and after.
         for (error, before, after) in [
-            (undecided, Sequel::AskAgain, Sequel::AskAgain),
+            (undecided, RetryDecision::AskAgain, RetryDecision::AskAgain),
             (
                 refused(AdmissionRefusal::WrongProof),
-                Sequel::End,
-                Sequel::End,
+                RetryDecision::End,
+                RetryDecision::End,
             ),
             (
                 refused(AdmissionRefusal::Token(TokenRefusal::Unknown)),
-                Sequel::End,
-                Sequel::End,
+                RetryDecision::End,
+                RetryDecision::End,
             ),
             (
                 refused(AdmissionRefusal::WrongCookie),
-                Sequel::End,
-                Sequel::AskAgain,
+                RetryDecision::End,
+                RetryDecision::AskAgain,
             ),
             (
                 refused(AdmissionRefusal::Distrusted { why: detail() }),
-                Sequel::End,
-                Sequel::AskAgain,
+                RetryDecision::End,
+                RetryDecision::AskAgain,
             ),
             (
                 refused(AdmissionRefusal::Protocol(NoCommonProtocol {
                     ours: PROTOCOLS,
                     theirs: PROTOCOLS,
                 })),
-                Sequel::End,
-                Sequel::AskAgain,
+                RetryDecision::End,
+                RetryDecision::AskAgain,
             ),
             (
-                AskError::Visit {
+                AdmissionError::Visit {
                     core: core(),
                     error: error(),
                 },
-                Sequel::End,
-                Sequel::AskAgain,
+                RetryDecision::End,
+                RetryDecision::AskAgain,
             ),
             (
-                AskError::Unanswered {
+                AdmissionError::Unanswered {
                     core: core(),
                     error: error(),
                 },
-                Sequel::End,
-                Sequel::AskAgain,
+                RetryDecision::End,
+                RetryDecision::AskAgain,
             ),
             (
-                AskError::Unusable {
+                AdmissionError::Unusable {
                     core: core(),
                     detail: detail(),
                 },
-                Sequel::End,
-                Sequel::AskAgain,
+                RetryDecision::End,
+                RetryDecision::AskAgain,
             ),
             (
-                AskError::TowardsReplicant { core: core() },
-                Sequel::End,
-                Sequel::AskAgain,
+                AdmissionError::TowardsReplicant { core: core() },
+                RetryDecision::End,
+                RetryDecision::AskAgain,
             ),
             (
-                AskError::Itself { core: core() },
-                Sequel::End,
-                Sequel::AskAgain,
+                AdmissionError::Itself { core: core() },
+                RetryDecision::End,
+                RetryDecision::AskAgain,
             ),
             (
-                AskError::NoPki { core: core() },
-                Sequel::End,
-                Sequel::AskAgain,
+                AdmissionError::NoPki { core: core() },
+                RetryDecision::End,
+                RetryDecision::AskAgain,
             ),
             (
                 refused(AdmissionRefusal::InNoCluster),
-                Sequel::End,
-                Sequel::AskAgain,
+                RetryDecision::End,
+                RetryDecision::AskAgain,
             ),
-            (AskError::NoProof, Sequel::End, Sequel::AwaitOrder),
+            (
+                AdmissionError::NoProof,
+                RetryDecision::End,
+                RetryDecision::AwaitOrder,
+            ),
         ] {
             let error = JoinError::from(error);
             assert_eq!(error.sequel(false, false), before, "{error}");
@@ -177,7 +181,7 @@ mod tests {
             // A core that decides later is as good as one that may have decided, as
             // long as nothing speaks against it here.
             let hopeful = match after {
-                Sequel::AwaitOrder => before,
+                RetryDecision::AwaitOrder => before,
                 asks => asks,
             };
             assert_eq!(error.sequel(false, true), hopeful, "{error}");
@@ -186,8 +190,8 @@ mod tests {
             what: String::new(),
         };
         for is_hopeful in [false, true] {
-            assert_eq!(has_data.sequel(false, is_hopeful), Sequel::End);
-            assert_eq!(has_data.sequel(true, is_hopeful), Sequel::AwaitOrder);
+            assert_eq!(has_data.sequel(false, is_hopeful), RetryDecision::End);
+            assert_eq!(has_data.sequel(true, is_hopeful), RetryDecision::AwaitOrder);
         }
     }
 }

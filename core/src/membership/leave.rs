@@ -12,18 +12,18 @@ use futures::future::join_all;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::rules::LeaveRefusal;
 use quorate_model::ids::NodeId;
-use quorate_model::protocol::control::{ControlAnswer, ControlRefusal, ControlRequest};
+use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
 use tokio::time::Instant;
 
 use crate::api::control;
 use crate::membership::admission;
 use crate::membership::join_error::JoinError;
-use crate::membership::operation::{Step, Work, WorkError};
+use crate::membership::operation::{MembershipOperation, OperationError, OperationStep};
 use crate::metrics::Role;
-use crate::node::active_member::Life;
+use crate::node::active_member::ActiveMember;
 use crate::node::core_node::{CoreNode, Inner};
-use crate::node::identity::Stage;
-use crate::node::incarnation::Outlook;
+use crate::node::identity::MemberStage;
+use crate::node::incarnation::IncarnationStatus;
 use crate::node::platform::FaultPoint;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,9 +78,9 @@ impl CoreNode {
         let life = inner.life().ok_or(LeaveError::NotInCluster)?;
         let stage = identity.membership().map(|it| &it.stage);
         let is_arriving = match stage {
-            Some(Stage::Member) => false,
-            Some(Stage::Joining) => true,
-            Some(Stage::Forming(_)) | None => return Err(LeaveError::Busy),
+            Some(MemberStage::Member) => false,
+            Some(MemberStage::Joining) => true,
+            Some(MemberStage::Forming(_)) | None => return Err(LeaveError::Busy),
         };
         if !is_arriving {
             self.check_quorum().await?;
@@ -91,11 +91,11 @@ impl CoreNode {
                 .is_some_and(|work| work.outcome.is_none() && !work.step.is_joining());
             if !leaves {
                 let step = if is_arriving {
-                    Step::Leaving
+                    OperationStep::Leaving
                 } else {
-                    Step::HandingOver
+                    OperationStep::HandingOver
                 };
-                *work = Some(Work::at(step));
+                *work = Some(MembershipOperation::at(step));
             }
             !leaves
         });
@@ -114,10 +114,10 @@ impl CoreNode {
             let outcome = tokio::select! {
                 biased;
                 () = leaver.stopping() => return,
-                outcome = leaving => outcome.map_err(WorkError::from),
+                outcome = leaving => outcome.map_err(OperationError::from),
             };
             leaver.work.send_modify(|work| {
-                let work = work.get_or_insert(Work::at(Step::Leaving));
+                let work = work.get_or_insert(MembershipOperation::at(OperationStep::Leaving));
                 work.outcome = Some(outcome);
             });
         });
@@ -168,7 +168,7 @@ impl CoreNode {
     }
 }
 
-fn find(life: &Life, name: &NodeName) -> Option<NodeId> {
+fn find(life: &ActiveMember, name: &NodeName) -> Option<NodeId> {
     let found = life.core.read_stale(|state| {
         let mut members = state.view().members();
         members
@@ -179,7 +179,7 @@ fn find(life: &Life, name: &NodeName) -> Option<NodeId> {
 }
 
 impl Inner {
-    async fn take_leave(self: &Arc<Self>, life: &Arc<Life>) -> Result<String, LeaveError> {
+    async fn take_leave(self: &Arc<Self>, life: &Arc<ActiveMember>) -> Result<String, LeaveError> {
         let node = life.node;
         let until = Instant::now() + life.core.config().timing.leave_timeout;
         let mut is_granted = false;
@@ -190,15 +190,16 @@ impl Inner {
                 answer => answer?,
             };
             match answer {
-                ControlAnswer::YouLead if Instant::now() >= until => {
+                ControlResponse::YouLead if Instant::now() >= until => {
                     let reason = "no other core took the lead over in time";
                     return Err(LeaveError::Undecided(reason.to_owned()));
                 }
-                ControlAnswer::YouLead => hand_over(life).await,
-                ControlAnswer::Gone => break,
+                ControlResponse::YouLead => hand_over(life).await,
+                ControlResponse::Gone => break,
                 _ => {
                     is_granted = true;
-                    self.work.send_replace(Some(Work::at(Step::Leaving)));
+                    self.work
+                        .send_replace(Some(MembershipOperation::at(OperationStep::Leaving)));
                     if self.removed_in(life, until).await {
                         break;
                     }
@@ -217,21 +218,21 @@ impl Inner {
     /// Leaves a cluster that this node has been admitted to and has not arrived in. It
     /// knows no leader, and there may be nobody left to ask: then it goes by itself,
     /// as a machine that is lost does.
-    async fn turn_back(self: &Arc<Self>, life: &Arc<Life>) -> Result<String, LeaveError> {
+    async fn turn_back(self: &Arc<Self>, life: &Arc<ActiveMember>) -> Result<String, LeaveError> {
         let until = Instant::now() + life.core.config().timing.join_abort_timeout;
         let mut was_answered = false;
         loop {
             let answers = self.ask_out(life).await;
             was_answered |= !answers.is_empty();
-            let is_removed = *life.outlook.borrow() == Outlook::Removed;
-            if is_removed || answers.contains(&ControlAnswer::Gone) {
+            let is_removed = *life.outlook.borrow() == IncarnationStatus::Removed;
+            if is_removed || answers.contains(&ControlResponse::Gone) {
                 break;
             }
-            if answers.contains(&ControlAnswer::Leaving) && self.removed_in(life, until).await {
+            if answers.contains(&ControlResponse::Leaving) && self.removed_in(life, until).await {
                 break;
             }
             for answer in &answers {
-                if let ControlAnswer::Refused(ControlRefusal::NotAllowed { detail }) = answer {
+                if let ControlResponse::Refused(ControlRefusal::NotAllowed { detail }) = answer {
                     return Err(LeaveError::NotAllowed(detail.clone()));
                 }
             }
@@ -258,7 +259,7 @@ impl Inner {
     }
 
     /// Asks every core that this node knows to let it go; what those say that answer.
-    async fn ask_out(&self, life: &Life) -> Vec<ControlAnswer> {
+    async fn ask_out(&self, life: &ActiveMember) -> Vec<ControlResponse> {
         let node = life.node;
         let identity = self.identity();
         let kept = identity.membership().map(|it| it.peers.clone());
@@ -275,16 +276,16 @@ impl Inner {
     }
 
     /// Waits a while for the removal to show here.
-    async fn removed_in(&self, life: &Arc<Life>, until: Instant) -> bool {
+    async fn removed_in(&self, life: &Arc<ActiveMember>, until: Instant) -> bool {
         let mut outlook = life.outlook.clone();
         let pause = (Instant::now() + 5 * PAUSE).min(until.max(Instant::now() + PAUSE));
-        let removed = outlook.wait_for(|outlook| *outlook == Outlook::Removed);
+        let removed = outlook.wait_for(|outlook| *outlook == IncarnationStatus::Removed);
         matches!(tokio::time::timeout_at(pause, removed).await, Ok(Ok(_)))
     }
 }
 
 /// Has another core take the lead, the one that waits least for its elections.
-async fn hand_over(life: &Arc<Life>) {
+async fn hand_over(life: &Arc<ActiveMember>) {
     let _yielding = life.core.yield_lead();
     let metrics = life.core.metrics();
     let mut others: Vec<(u32, NodeId)> = life
@@ -305,7 +306,7 @@ async fn hand_over(life: &Arc<Life>) {
             &request,
             control::REPORT_TIMEOUT,
         );
-        if answer.await != Ok(ControlAnswer::TakingOver) {
+        if answer.await != Ok(ControlResponse::TakingOver) {
             continue;
         }
         let until = Instant::now() + HANDOVER;
@@ -321,10 +322,10 @@ async fn hand_over(life: &Arc<Life>) {
 
 /// Asks whoever leads, until somebody decides or time is up.
 pub(crate) async fn ask_leader(
-    life: &Arc<Life>,
+    life: &Arc<ActiveMember>,
     request: &ControlRequest,
     until: Instant,
-) -> Result<ControlAnswer, LeaveError> {
+) -> Result<ControlResponse, LeaveError> {
     loop {
         let leader = life.core.metrics().leader;
         let answer = match leader {
@@ -336,13 +337,13 @@ pub(crate) async fn ask_leader(
                 let asked = tokio::select! {
                     biased;
                     // Whoever is removed gets no answer any more.
-                    _ = outlook.wait_for(|outlook| *outlook == Outlook::Removed) => {
-                        return Ok(ControlAnswer::Gone);
+                    _ = outlook.wait_for(|outlook| *outlook == IncarnationStatus::Removed) => {
+                        return Ok(ControlResponse::Gone);
                     }
                     asked = control::ask(&life.transport, leader, request, CALL_TIMEOUT) => asked,
                 };
                 match asked {
-                    Ok(ControlAnswer::Refused(refusal)) => Err(refusal),
+                    Ok(ControlResponse::Refused(refusal)) => Err(refusal),
                     Ok(answer) => Ok(answer),
                     Err(detail) => Err(ControlRefusal::Undecided { detail }),
                 }
@@ -360,8 +361,8 @@ pub(crate) async fn ask_leader(
             Err(ControlRefusal::Undecided { detail }) => detail,
             Err(refusal) => refusal.to_string(),
         };
-        if *life.outlook.borrow() == Outlook::Removed {
-            return Ok(ControlAnswer::Gone);
+        if *life.outlook.borrow() == IncarnationStatus::Removed {
+            return Ok(ControlResponse::Gone);
         }
         if Instant::now() + PAUSE >= until {
             return Err(LeaveError::Undecided(reason));

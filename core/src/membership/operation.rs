@@ -6,18 +6,18 @@ use crate::membership::join_error::JoinError;
 use crate::membership::leave::LeaveError;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Work {
-    pub step: Step,
+pub struct MembershipOperation {
+    pub step: OperationStep,
     /// Entries, where they count.
-    pub progress: Option<Progress>,
+    pub progress: Option<OperationProgress>,
     /// What the step waits for, when its last attempt failed.
     pub obstacle: Option<String>,
     /// Nothing while it runs.
-    pub outcome: Option<Result<String, WorkError>>,
+    pub outcome: Option<Result<String, OperationError>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum OperationStep {
     /// A core of the other cluster is asked to let this node in.
     Asking,
     /// This node's own cluster ends, and its life in the other one begins.
@@ -35,21 +35,21 @@ pub enum Step {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Progress {
+pub struct OperationProgress {
     pub done: u64,
     pub total: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WorkError {
+pub enum OperationError {
     #[error(transparent)]
     Join(#[from] JoinError),
     #[error(transparent)]
     Leave(#[from] LeaveError),
 }
 
-impl Work {
-    pub(crate) const fn at(step: Step) -> Self {
+impl MembershipOperation {
+    pub(crate) const fn at(step: OperationStep) -> Self {
         Self {
             step,
             progress: None,
@@ -59,7 +59,7 @@ impl Work {
     }
 }
 
-impl Step {
+impl OperationStep {
     pub const fn is_joining(self) -> bool {
         matches!(
             self,
@@ -68,7 +68,7 @@ impl Step {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for OperationStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Asking => "asking to be let in",

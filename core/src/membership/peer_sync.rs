@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::state::observer::ApplyObserver;
 
 /// An observer that hands every change on to another one, too.
-pub(crate) struct Roster {
+pub(crate) struct PeerSync {
     node: NodeId,
     directory: Arc<PeerDirectory>,
     transport: OnceLock<Transport>,
@@ -26,7 +26,7 @@ pub(crate) struct Roster {
     next: Arc<dyn ApplyObserver>,
 }
 
-impl Roster {
+impl PeerSync {
     pub(crate) fn new(
         node: NodeId,
         directory: Arc<PeerDirectory>,
@@ -78,7 +78,7 @@ impl Roster {
     }
 }
 
-impl ApplyObserver for Roster {
+impl ApplyObserver for PeerSync {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
         let mut is_news = applied.is_none();
         for change in applied.iter().flat_map(|applied| &applied.changes) {

@@ -6,21 +6,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::api::control::{self, REPORT_TIMEOUT};
-use crate::membership::operation::{Progress, Step, Work};
+use crate::membership::operation::{MembershipOperation, OperationProgress, OperationStep};
 use crate::metrics::CoreMetrics;
-use crate::node::active_member::Life;
+use crate::node::active_member::ActiveMember;
 use crate::node::core_node::Inner;
-use crate::node::identity::{Stage, Standing};
+use crate::node::identity::{MemberStage, MembershipState};
 use crate::node::platform::FaultPoint;
 use quorate_model::message_log::LogLayout;
-use quorate_model::protocol::control::{ControlAnswer, ControlRequest};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 
 const WATCH: Duration = Duration::from_millis(100);
 
 /// From the new identity to the vote. Begins again at each start until it is
 /// through.
-pub(crate) async fn arrive(inner: Arc<Inner>, life: Arc<Life>) {
-    show(&inner, Work::at(Step::CatchingUp));
+pub(crate) async fn arrive(inner: Arc<Inner>, life: Arc<ActiveMember>) {
+    show(&inner, MembershipOperation::at(OperationStep::CatchingUp));
     let incarnation = inner.identity().incarnation;
     let mut was_announced = false;
     let mut total = 0;
@@ -48,13 +48,13 @@ pub(crate) async fn arrive(inner: Arc<Inner>, life: Arc<Life>) {
         }
         let done = metrics.applied.map_or(0, |applied| applied.get());
         let is_close = is_up.value && done >= total && total > 0;
-        let work = Work {
+        let work = MembershipOperation {
             step: if is_close {
-                Step::Promoting
+                OperationStep::Promoting
             } else {
-                Step::CatchingUp
+                OperationStep::CatchingUp
             },
-            progress: (total > 0).then_some(Progress {
+            progress: (total > 0).then_some(OperationProgress {
                 done: done.min(total),
                 total,
             }),
@@ -66,8 +66,8 @@ pub(crate) async fn arrive(inner: Arc<Inner>, life: Arc<Life>) {
     }
     inner.world.surroundings.reach(FaultPoint::JoinVoting);
     let arrived = inner.change(|identity| {
-        if let Standing::In(membership) = &mut identity.standing {
-            membership.stage = Stage::Member;
+        if let MembershipState::In(membership) = &mut identity.standing {
+            membership.stage = MemberStage::Member;
         }
     });
     if let Err(error) = arrived.await {
@@ -78,15 +78,15 @@ pub(crate) async fn arrive(inner: Arc<Inner>, life: Arc<Life>) {
         .membership()
         .map_or_else(String::new, |it| it.cluster_name.to_string());
     tracing::info!(cluster, "joined a cluster");
-    let work = Work {
+    let work = MembershipOperation {
         outcome: Some(Ok(format!("joined the cluster {cluster}"))),
-        ..Work::at(Step::Promoting)
+        ..MembershipOperation::at(OperationStep::Promoting)
     };
     show(&inner, work);
 }
 
 /// Why nobody gives this node what it needs, as far as it can know.
-fn obstacle(inner: &Inner, life: &Life, metrics: &CoreMetrics) -> Option<String> {
+fn obstacle(inner: &Inner, life: &ActiveMember, metrics: &CoreMetrics) -> Option<String> {
     if metrics.leader.is_some() {
         return None;
     }
@@ -99,7 +99,7 @@ fn obstacle(inner: &Inner, life: &Life, metrics: &CoreMetrics) -> Option<String>
 }
 
 /// Once somebody has asked the node to leave, that is what is told.
-fn show(inner: &Inner, next: Work) {
+fn show(inner: &Inner, next: MembershipOperation) {
     inner.work.send_if_modified(|work| {
         let is_shown = work.as_ref().is_none_or(|work| work.step.is_joining());
         if is_shown {
@@ -110,11 +110,11 @@ fn show(inner: &Inner, next: Work) {
 }
 
 /// How far the leader's log goes.
-async fn leaders_end(life: &Life, metrics: &CoreMetrics) -> Option<u64> {
+async fn leaders_end(life: &ActiveMember, metrics: &CoreMetrics) -> Option<u64> {
     let leader = metrics.leader.filter(|leader| *leader != life.node)?;
     let request = ControlRequest::Report;
     match control::ask(&life.transport, leader, &request, REPORT_TIMEOUT).await {
-        Ok(ControlAnswer::Report(report)) => Some(report.last_log),
+        Ok(ControlResponse::Report(report)) => Some(report.last_log),
         _ => None,
     }
 }

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::cluster::member::Member;
-use quorate_model::cluster::rules::{RaftTier, TierStep, next_step};
+use quorate_model::cluster::rules::{RaftMembership, ReconcileStep, next_step};
 use quorate_model::ids::NodeId;
 use quorate_model::state::command::Command;
 use tokio::sync::watch;
 
-use crate::api::control::Control;
+use crate::api::control::ControlService;
 use crate::membership::names::name_or_id;
 use crate::message_log::Shard;
 use crate::message_log::shards;
@@ -33,13 +33,13 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const CAUGHT_UP_ENTRIES: u64 = 32;
 
 /// The group that is kept.
-pub(crate) enum Kept {
+pub(crate) enum ReconciledGroup {
     Cluster,
     Shard(Shard),
 }
 
-impl Kept {
-    fn replica<'a>(&'a self, control: &'a Control) -> &'a Replica {
+impl ReconciledGroup {
+    fn replica<'a>(&'a self, control: &'a ControlService) -> &'a Replica {
         match self {
             Self::Cluster => control.core.replica(),
             Self::Shard(shard) => &shard.replica,
@@ -48,7 +48,7 @@ impl Kept {
 
     /// By whom the group goes. For a shard, who is to leave is gone already. Its leader may know
     /// less than others of the members: it asks, and has none if there is no answer.
-    async fn members(&self, control: &Control) -> Vec<Member> {
+    async fn members(&self, control: &ControlService) -> Vec<Member> {
         let core = &control.core;
         match self {
             Self::Cluster => {
@@ -66,7 +66,11 @@ impl Kept {
     }
 }
 
-pub(crate) async fn run(control: Arc<Control>, kept: Kept, mut changed: watch::Receiver<u64>) {
+pub(crate) async fn run(
+    control: Arc<ControlService>,
+    kept: ReconciledGroup,
+    mut changed: watch::Receiver<u64>,
+) {
     loop {
         let pause = match round(&control, &kept).await {
             Round::Done => Duration::ZERO,
@@ -90,7 +94,7 @@ enum Round {
     Done,
 }
 
-async fn round(control: &Control, kept: &Kept) -> Round {
+async fn round(control: &ControlService, kept: &ReconciledGroup) -> Round {
     let metrics = kept.replica(control).metrics();
     if metrics.role != Role::Leader {
         return Round::Nothing;
@@ -99,7 +103,7 @@ async fn round(control: &Control, kept: &Kept) -> Round {
     if members.is_empty() {
         return Round::Waiting;
     }
-    let mut tier = RaftTier {
+    let mut tier = RaftMembership {
         leader: metrics.node,
         voters: metrics.voters.clone(),
         learners: metrics.learners.clone(),
@@ -112,7 +116,7 @@ async fn round(control: &Control, kept: &Kept) -> Round {
             if metrics.is_joint {
                 // Whoever led before left a change half done.
                 let voters = tier.voters;
-                return take(control, kept, TierStep::Promote { voters }).await;
+                return take(control, kept, ReconcileStep::Promote { voters }).await;
             }
             let is_awaiting = !tier.lingering.is_empty() || !tier.needed.is_empty();
             return if tier.voters.len() < wanted(&members) || is_awaiting {
@@ -121,7 +125,7 @@ async fn round(control: &Control, kept: &Kept) -> Round {
                 Round::Nothing
             };
         };
-        if let TierStep::Remove(node) = step
+        if let ReconcileStep::Remove(node) = step
             && is_core(&control.core, node)
             && !shards::are_without(control, node).await
         {
@@ -129,10 +133,10 @@ async fn round(control: &Control, kept: &Kept) -> Round {
             tier.needed.insert(node);
             continue;
         }
-        if let TierStep::Demote { voters } = &step
+        if let ReconcileStep::Demote { voters } = &step
             && let Some(leaver) = tier.voters.difference(voters).next().copied()
         {
-            let is_shard = matches!(kept, Kept::Shard(_));
+            let is_shard = matches!(kept, ReconciledGroup::Shard(_));
             // The others could decide nothing without it, and could not have it back. Or messages
             // would be on fewer disks until a newcomer has them.
             if !most_answer(control, voters).await
@@ -142,7 +146,7 @@ async fn round(control: &Control, kept: &Kept) -> Round {
                 continue;
             }
         }
-        if let TierStep::Promote { voters } = &step {
+        if let ReconcileStep::Promote { voters } = &step {
             let newcomer = voters.difference(&tier.voters).next().copied();
             if let Some(newcomer) = newcomer
                 && control.ask_report(newcomer).await.is_none()
@@ -158,9 +162,9 @@ async fn round(control: &Control, kept: &Kept) -> Round {
 
 /// Whether the core is there, and so is another one that is about to get its vote.
 async fn has_successor(
-    control: &Control,
+    control: &ControlService,
     members: &[Member],
-    tier: &RaftTier,
+    tier: &RaftMembership,
     leaver: NodeId,
 ) -> bool {
     if !answers(control, leaver).await {
@@ -177,7 +181,7 @@ async fn has_successor(
     false
 }
 
-pub(crate) async fn most_answer(control: &Control, voters: &BTreeSet<NodeId>) -> bool {
+pub(crate) async fn most_answer(control: &ControlService, voters: &BTreeSet<NodeId>) -> bool {
     let mut count = 0;
     for voter in voters {
         count += usize::from(answers(control, *voter).await);
@@ -185,7 +189,7 @@ pub(crate) async fn most_answer(control: &Control, voters: &BTreeSet<NodeId>) ->
     count > voters.len() / 2
 }
 
-async fn answers(control: &Control, node: NodeId) -> bool {
+async fn answers(control: &ControlService, node: NodeId) -> bool {
     node == control.core.node() || control.ask_report(node).await.is_some()
 }
 
@@ -194,17 +198,17 @@ fn wanted(members: &[Member]) -> usize {
     members.iter().filter(is_wanted).count()
 }
 
-fn in_words(core: &Core, step: &TierStep) -> String {
+fn in_words(core: &Core, step: &ReconcileStep) -> String {
     let told = core.read_stale(|state| {
         let name = |node: &NodeId| name_or_id(state, *node);
         match step {
-            TierStep::AddLearner(node) => format!("{} is to receive the log", name(node)),
-            TierStep::Promote { voters } | TierStep::Demote { voters } => {
+            ReconcileStep::AddLearner(node) => format!("{} is to receive the log", name(node)),
+            ReconcileStep::Promote { voters } | ReconcileStep::Demote { voters } => {
                 let names: Vec<String> = voters.iter().map(name).collect();
                 format!("the voters are to be {}", names.join(", "))
             }
-            TierStep::Remove(node) => format!("{} is to be no member any more", name(node)),
-            TierStep::RemoveLearner(node) => {
+            ReconcileStep::Remove(node) => format!("{} is to be no member any more", name(node)),
+            ReconcileStep::RemoveLearner(node) => {
                 format!("{} is to receive no log any more", name(node))
             }
         }
@@ -212,12 +216,12 @@ fn in_words(core: &Core, step: &TierStep) -> String {
     told.value
 }
 
-async fn take(control: &Control, kept: &Kept, step: TierStep) -> Round {
+async fn take(control: &ControlService, kept: &ReconciledGroup, step: ReconcileStep) -> Round {
     let core = &control.core;
     let what = in_words(core, &step);
     match kept {
-        Kept::Cluster => tracing::info!(step = what, "changing the core tier"),
-        Kept::Shard(shard) => {
+        ReconciledGroup::Cluster => tracing::info!(step = what, "changing the core tier"),
+        ReconciledGroup::Shard(shard) => {
             tracing::debug!(
                 step = what,
                 shard = shard.number,
@@ -227,12 +231,12 @@ async fn take(control: &Control, kept: &Kept, step: TierStep) -> Round {
     }
     let group = kept.replica(control).group();
     let result = match &step {
-        TierStep::AddLearner(node) => membership::add_learner(group, *node).await,
-        TierStep::Promote { voters } | TierStep::Demote { voters } => {
+        ReconcileStep::AddLearner(node) => membership::add_learner(group, *node).await,
+        ReconcileStep::Promote { voters } | ReconcileStep::Demote { voters } => {
             membership::change_voters(group, voters).await
         }
-        TierStep::RemoveLearner(node) => membership::remove(group, *node).await,
-        TierStep::Remove(node) => return remove(core, *node).await,
+        ReconcileStep::RemoveLearner(node) => membership::remove(group, *node).await,
+        ReconcileStep::Remove(node) => return remove(core, *node).await,
     };
     match result {
         Ok(()) => {

@@ -1,16 +1,16 @@
-use quorate_model::ids::{MessageNumber, Revision};
-use quorate_model::message_log::Found;
+use quorate_model::ids::{Offset, Revision};
+use quorate_model::message_log::FetchedMessage;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::{FilterIndex, MatchCache};
 
-use crate::message_log::topic_index::Sought;
+use crate::message_log::topic_index::FilterTerms;
 
 /// Topics come again and again.
 const CACHED_TOPICS: usize = 64;
 
 /// The topic filters that a search of the log matches messages against.
-pub(crate) struct Wanted {
-    pub(super) sought: Vec<Sought>,
+pub(crate) struct FilterSet {
+    pub(super) sought: Vec<FilterTerms>,
     index: FilterIndex<Start>,
     cache: MatchCache<Start>,
 }
@@ -20,10 +20,10 @@ pub(crate) struct Wanted {
 struct Start {
     /// The revision at which the subscription was made.
     revision: Revision,
-    offset: MessageNumber,
+    offset: Offset,
 }
 
-impl Wanted {
+impl FilterSet {
     pub(crate) fn new<'a>(filters: impl IntoIterator<Item = &'a TopicFilter>) -> Self {
         Self::of(filters.into_iter().map(|filter| (filter, Start::default())))
     }
@@ -42,7 +42,7 @@ impl Wanted {
     }
 
     /// Filters that each apply from an offset on, in ascending order of offset.
-    pub(crate) fn from_offsets(filters: &[(TopicFilter, MessageNumber)]) -> Self {
+    pub(crate) fn from_offsets(filters: &[(TopicFilter, Offset)]) -> Self {
         let start = |offset| Start {
             offset,
             ..Start::default()
@@ -56,7 +56,7 @@ impl Wanted {
         let mut sought = Vec::new();
         for (filter, start) in filters {
             index.get_or_insert_filter_with(filter, || {
-                sought.push(Sought::new(filter));
+                sought.push(FilterTerms::new(filter));
                 start
             });
         }
@@ -68,7 +68,7 @@ impl Wanted {
     }
 
     /// Whether a filter matches the message and had started when the message was published.
-    pub(super) fn has_message(&mut self, found: &Found<'_>) -> bool {
+    pub(super) fn has_message(&mut self, found: &FetchedMessage<'_>) -> bool {
         let mut starts = self.cache.matches(&self.index, found.topic).iter();
         starts.any(|start| start.revision <= found.view && start.offset <= found.number)
     }

@@ -9,7 +9,7 @@ use quorate_model::ids::{NodeId, Revision};
 use quorate_transport::{Link as _, Service};
 use tokio::time::Instant;
 
-use crate::api::control::{Control, REPORT_TIMEOUT};
+use crate::api::control::{ControlService, REPORT_TIMEOUT};
 use crate::message_log::{Shard, ShardLink};
 use crate::metrics::Role;
 use crate::raft::wire::message::PeerRequest;
@@ -20,7 +20,7 @@ const HANDOVER: Duration = Duration::from_secs(4);
 const AGAIN: Duration = Duration::from_secs(600);
 
 /// Runs as long as the life does.
-pub(crate) async fn run(control: Arc<Control>, shard: Shard) {
+pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     let (mut since, mut last) = (Instant::now(), None);
     loop {
         tokio::time::sleep(LOOK).await;
@@ -37,7 +37,7 @@ pub(crate) async fn run(control: Arc<Control>, shard: Shard) {
 }
 
 /// Who should lead in place of this core, and has all entries, up to that one.
-fn successor(control: &Control, shard: &Shard) -> Option<(NodeId, Revision)> {
+fn successor(control: &ControlService, shard: &Shard) -> Option<(NodeId, Revision)> {
     let metrics = shard.replica.metrics();
     if metrics.role != Role::Leader || metrics.is_joint || metrics.has_lost_majority() {
         return None;
@@ -58,7 +58,7 @@ fn successor(control: &Control, shard: &Shard) -> Option<(NodeId, Revision)> {
     (first != metrics.node && has_all).then_some((first, last))
 }
 
-async fn hand_over(control: &Control, shard: &Shard, successor: NodeId) {
+async fn hand_over(control: &ControlService, shard: &Shard, successor: NodeId) {
     let Some(transport) = control.transport.get() else {
         return;
     };

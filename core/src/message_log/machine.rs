@@ -3,16 +3,16 @@ use std::fmt;
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
-use quorate_model::ids::{MessageNumber, Revision, Timestamp};
-use quorate_model::message_log::{ShardImage, ShardState, read_messages};
+use quorate_model::ids::{Offset, Revision, Timestamp};
+use quorate_model::message_log::{ShardSnapshot, ShardState, read_messages};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::{Batch, Command};
-use quorate_raft_store::{Capture, Image, Machine, MachineError};
+use quorate_raft_store::{Capture, Machine, MachineError, SnapshotEncoder};
 use tokio::sync::watch;
 
-use crate::message_log::offset_index::Journal;
+use crate::message_log::offset_index::OffsetIndex;
 use crate::message_log::topic_index::TopicIndex;
-use crate::raft::propose::batch_cache::OwnBatches;
+use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 
 /// The log may be cut after one entry of so many, or of so many bytes together.
@@ -22,13 +22,13 @@ const STRIDE_BYTES: u64 = 4 << 20;
 /// [`ShardState`] behind the store's port, with what there was at some entries before.
 pub(crate) struct ShardMachine {
     state: ShardState,
-    journal: Journal,
+    journal: OffsetIndex,
     topics: TopicIndex,
     /// Where the log may be cut, oldest first. The messages before the first one are free.
     landmarks: VecDeque<Landmark>,
     /// Of all entries so far.
     bytes: u64,
-    own_batches: Arc<OwnBatches>,
+    own_batches: Arc<BatchCache>,
     applied: watch::Sender<u64>,
 }
 
@@ -39,13 +39,13 @@ struct Landmark {
     bytes: u64,
 }
 
-struct Written(ShardImage);
+struct Written(ShardSnapshot);
 
 impl ShardMachine {
-    pub(super) fn new(own_batches: Arc<OwnBatches>) -> Self {
+    pub(super) fn new(own_batches: Arc<BatchCache>) -> Self {
         Self {
             state: ShardState::default(),
-            journal: Journal::default(),
+            journal: OffsetIndex::default(),
             topics: TopicIndex::default(),
             landmarks: VecDeque::from([Landmark::first(ShardState::default())]),
             bytes: 0,
@@ -58,7 +58,7 @@ impl ShardMachine {
         &self.state
     }
 
-    pub(super) fn journal(&self) -> &Journal {
+    pub(super) fn journal(&self) -> &OffsetIndex {
         &self.journal
     }
 
@@ -84,13 +84,13 @@ impl ShardMachine {
     }
 
     /// The first message of the last part of the log that is about so large.
-    pub(super) fn first_within(&self, bytes: u64) -> MessageNumber {
+    pub(super) fn first_within(&self, bytes: u64) -> Offset {
         let is_within = |landmark: &&Landmark| self.bytes - landmark.bytes <= bytes;
         let first = self.landmarks.iter().find(is_within);
         first.map_or(self.state.next_message(), |it| it.state.next_message())
     }
 
-    fn index_topics(&mut self, mut number: MessageNumber, batch: &Batch) {
+    fn index_topics(&mut self, mut number: Offset, batch: &Batch) {
         let commands = batch.requests.iter().flat_map(|request| &request.commands);
         for command in commands {
             if let Command::KeepMessages { view, messages } = command {
@@ -103,13 +103,13 @@ impl ShardMachine {
     }
 
     /// The first message after those that are older than that, as far as it is known.
-    pub(super) fn first_since(&self, time: Timestamp) -> MessageNumber {
+    pub(super) fn first_since(&self, time: Timestamp) -> Offset {
         let older = self
             .landmarks
             .iter()
             .take_while(|it| it.state.time() < time);
         let last = older.last();
-        last.map_or_else(MessageNumber::default, |it| it.state.next_message())
+        last.map_or_else(Offset::default, |it| it.state.next_message())
     }
 
     fn finish_step(&mut self, revision: Revision, bytes: usize) {
@@ -194,7 +194,7 @@ impl Machine for ShardMachine {
     }
 
     fn replace(&mut self, restored: ShardState) -> ShardState {
-        self.journal = Journal::default();
+        self.journal = OffsetIndex::default();
         self.topics = TopicIndex::default();
         self.landmarks = VecDeque::from([Landmark::first(restored.clone())]);
         self.bytes = 0;
@@ -210,7 +210,7 @@ impl Landmark {
     }
 }
 
-impl Image for Written {
+impl SnapshotEncoder for Written {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.next_chunk()
     }

@@ -24,8 +24,8 @@ pub(crate) mod shards;
 pub(crate) mod shared;
 mod topic_index;
 
-pub(crate) use filter_set::Wanted;
+pub(crate) use filter_set::FilterSet;
 pub(crate) use link::{ShardLink, addressed};
-pub(crate) use shard::{Holdings, Shard, Stretch, Waiting};
-pub(crate) use shared::delivery_state::Deck;
-pub(crate) use shared::dispatcher::{Dealer, SharedDeck};
+pub(crate) use shard::{BacklogMessage, EntryRange, Shard, ShardStats};
+pub(crate) use shared::delivery_state::GroupDeliveryState;
+pub(crate) use shared::dispatcher::{DeliveryStateHandle, SharedDispatcher};

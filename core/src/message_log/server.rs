@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_model::Target;
-use quorate_model::ids::{MessageNumber, NodeId, Revision};
-use quorate_model::message_log::{Dealt, GroupWish, LogAnswer, LogRead, LogRequest, Portion, Take};
+use quorate_model::ids::{NodeId, Offset, Revision};
+use quorate_model::message_log::{
+    Assignment, GroupFetch, GroupFetchRequest, LogRead, LogRequest, LogResponse, MessageBatch,
+};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
@@ -17,10 +19,10 @@ use quorate_raft_store::StoreError;
 use quorate_transport::KnownPeer;
 use tokio::time::Instant;
 
-use crate::api::control::Control;
+use crate::api::control::ControlService;
 use crate::message_log::shared::fetch;
-use crate::message_log::{Shard, Stretch, Wanted};
-use crate::node::active_member::Life;
+use crate::message_log::{EntryRange, FilterSet, Shard};
+use crate::node::active_member::ActiveMember;
 use crate::node::core_node::CoreNode;
 use crate::raft::propose::proposer::ProposeError;
 use crate::state::core::Core;
@@ -41,11 +43,11 @@ const MAX_CATCH_UP_FILTER_BYTES: usize = 1 << 20;
 const CACHED_TOPICS: usize = 64;
 
 pub(crate) struct LogServer {
-    control: Arc<Control>,
+    control: Arc<ControlService>,
 }
 
 impl LogServer {
-    pub(crate) const fn new(control: Arc<Control>) -> Self {
+    pub(crate) const fn new(control: Arc<ControlService>) -> Self {
         Self { control }
     }
 
@@ -56,7 +58,7 @@ impl LogServer {
             Ok(LogRequest::Take(take)) => self.take(from, take).await,
             Err(error) => Err(malformed(error)),
         };
-        answer.unwrap_or_else(LogAnswer::Refused).encode().into()
+        answer.unwrap_or_else(LogResponse::Refused).encode().into()
     }
 
     fn shard(&self, number: u8) -> Result<Shard, FeedRefusal> {
@@ -73,7 +75,7 @@ impl LogServer {
         from: &KnownPeer,
         shard: u8,
         bytes: &[u8],
-    ) -> Result<LogAnswer, FeedRefusal> {
+    ) -> Result<LogResponse, FeedRefusal> {
         let request = wire::decode_request(bytes).map_err(malformed)?;
         if request.origin != from.life() || !request.commands.iter().all(is_for_nodes) {
             let detail = String::from("a node has its own messages kept, and no more");
@@ -81,7 +83,7 @@ impl LogServer {
         }
         self.check_live(from)?;
         let outcome = self.shard(shard)?.replica.relay(request, bytes).await?;
-        Ok(LogAnswer::Proposed { outcome })
+        Ok(LogResponse::Proposed { outcome })
     }
 
     /// A certificate may outlive the membership that it was made for. A node that was given up has
@@ -99,17 +101,21 @@ impl LogServer {
         }
     }
 
-    async fn read(&self, from: &KnownPeer, read: LogRead) -> Result<LogAnswer, FeedRefusal> {
+    async fn read(&self, from: &KnownPeer, read: LogRead) -> Result<LogResponse, FeedRefusal> {
         self.check_live(from)?;
         let shard = self.shard(read.shard)?;
         let portion = read_for(&shard, &self.control.core, from.node, &read).await?;
         // It may have been given up meanwhile, and what was picked was not what it wants.
         self.check_live(from)?;
-        Ok(LogAnswer::Portion(portion))
+        Ok(LogResponse::Portion(portion))
     }
 
     /// A node speaks for itself; for others, cores do.
-    async fn take(&self, from: &KnownPeer, take: Take) -> Result<LogAnswer, FeedRefusal> {
+    async fn take(
+        &self,
+        from: &KnownPeer,
+        take: GroupFetchRequest,
+    ) -> Result<LogResponse, FeedRefusal> {
         let is_passed_on = take.by != from.life();
         let may_ask = self.control.core.read_stale(|state| {
             let member = |node| state.view().member(node);
@@ -134,9 +140,9 @@ async fn read_for(
     core: &Core,
     node: NodeId,
     read: &LogRead,
-) -> Result<Portion, FeedRefusal> {
+) -> Result<MessageBatch, FeedRefusal> {
     if read.from == LogRead::END {
-        return Ok(Portion::nothing(shard.end()));
+        return Ok(MessageBatch::nothing(shard.end()));
     }
     let until = Instant::now() + HOLD;
     // What is wanted has to be known here, or something would be missed.
@@ -145,7 +151,7 @@ async fn read_for(
     let is_known = tokio::time::timeout_at(until, is_known);
     let is_known = matches!(is_known.await, Ok(Ok(_)));
     if !is_known {
-        return Ok(Portion::nothing(read.from));
+        return Ok(MessageBatch::nothing(read.from));
     }
     if !read.sessions.is_empty() {
         return catch_up(shard, core, node, &read.sessions, until).await;
@@ -153,7 +159,7 @@ async fn read_for(
     let mut cache = MatchCache::new(CACHED_TOPICS);
     // What this node's own clients want, its view does not say: they look for themselves.
     let is_own = node == core.node();
-    let mut pick = |stretch: &Stretch| {
+    let mut pick = |stretch: &EntryRange| {
         let picked = core.read_stale(|state| {
             let view = state.view();
             stretch.pick(state.revision(), READ_BYTES, |topic| {
@@ -180,9 +186,9 @@ async fn catch_up(
     shard: &Shard,
     core: &Core,
     node: NodeId,
-    sessions: &[(ClientId, MessageNumber)],
+    sessions: &[(ClientId, Offset)],
     until: Instant,
-) -> Result<Portion, FeedRefusal> {
+) -> Result<MessageBatch, FeedRefusal> {
     if sessions.len() > LogRead::MAX_SESSIONS || !sessions.is_sorted_by_key(|(_, offset)| offset) {
         return Err(malformed(
             "catch-up read has too many sessions or unsorted offsets",
@@ -211,7 +217,7 @@ async fn catch_up(
     let from = from.ok_or_else(|| FeedRefusal::NotAllowed {
         detail: String::from("the node owns none of the requested sessions"),
     })?;
-    let mut wanted = Wanted::from_offsets(&filters);
+    let mut wanted = FilterSet::from_offsets(&filters);
     let deadline = Instant::now() + SEARCH;
     let scan = shard.collect(from, revision.value, &mut wanted, CATCH_UP_BYTES, deadline);
     let mut portion = scan.await.map_err(unreadable)?;
@@ -227,16 +233,16 @@ async fn catch_up(
     Ok(portion)
 }
 
-type Pick<'a> = &'a mut (dyn FnMut(&Stretch) -> Result<Portion, StoreError> + Send);
+type Pick<'a> = &'a mut (dyn FnMut(&EntryRange) -> Result<MessageBatch, StoreError> + Send);
 
 /// Returns when there is something that was picked, or the time has come.
 async fn follow(
     shard: &Shard,
     core: &Core,
-    mut from: MessageNumber,
+    mut from: Offset,
     until: Instant,
     pick: Pick<'_>,
-) -> Result<Portion, FeedRefusal> {
+) -> Result<MessageBatch, FeedRefusal> {
     let (mut written, mut known) = (shard.replica.watch_applied(), core.watch_applied());
     loop {
         written.borrow_and_update();
@@ -256,10 +262,10 @@ async fn follow(
         }
         tokio::select! {
             biased;
-            () = tokio::time::sleep_until(until) => return Ok(Portion::nothing(from)),
+            () = tokio::time::sleep_until(until) => return Ok(MessageBatch::nothing(from)),
             Ok(()) = written.changed() => {}
             Ok(()) = known.changed() => {}
-            else => return Ok(Portion::nothing(from)),
+            else => return Ok(MessageBatch::nothing(from)),
         }
     }
 }
@@ -279,20 +285,20 @@ impl CoreNode {
     }
 
     /// What has come to a shard that clients of this node want.
-    pub async fn read_log(&self, read: LogRead) -> Result<Portion, FeedRefusal> {
+    pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
         let (life, shard) = self.shard_of_life(read.shard).await?;
         read_for(&shard, &life.core, life.node, &read).await
     }
 
     /// What there is for the members that a group has at this node.
-    pub async fn take_for_group(&self, wish: GroupWish) -> Result<Dealt, FeedRefusal> {
+    pub async fn take_for_group(&self, wish: GroupFetch) -> Result<Assignment, FeedRefusal> {
         let (life, shard) = self.shard_of_life(wish.shard).await?;
         let by = shard.replica.group().origin();
-        let take = Take { by, wish };
+        let take = GroupFetchRequest { by, wish };
         match fetch::take(&life.control, &shard, take, false).await? {
-            LogAnswer::Dealt(dealt) => Ok(dealt),
-            LogAnswer::Refused(refusal) => Err(refusal),
-            LogAnswer::Proposed { .. } | LogAnswer::Portion(_) => {
+            LogResponse::Dealt(dealt) => Ok(dealt),
+            LogResponse::Refused(refusal) => Err(refusal),
+            LogResponse::Proposed { .. } | LogResponse::Portion(_) => {
                 let detail = String::from("the leader answered something else");
                 Err(FeedRefusal::Undecided { detail })
             }
@@ -303,15 +309,15 @@ impl CoreNode {
     pub async fn read_whole_log(
         &self,
         shard: u8,
-        from: MessageNumber,
-    ) -> Result<Portion, FeedRefusal> {
+        from: Offset,
+    ) -> Result<MessageBatch, FeedRefusal> {
         let (life, shard) = self.shard_of_life(shard).await?;
         let all = Revision::new(u64::MAX);
-        let mut pick = |stretch: &Stretch| stretch.pick(all, READ_BYTES, |_| true);
+        let mut pick = |stretch: &EntryRange| stretch.pick(all, READ_BYTES, |_| true);
         follow(&shard, &life.core, from, Instant::now() + HOLD, &mut pick).await
     }
 
-    async fn shard_of_life(&self, shard: u8) -> Result<(Arc<Life>, Shard), FeedRefusal> {
+    async fn shard_of_life(&self, shard: u8) -> Result<(Arc<ActiveMember>, Shard), FeedRefusal> {
         let nowhere = || FeedRefusal::Undecided {
             detail: String::from("this node is in no cluster with such a log"),
         };

@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use bytes::Bytes;
 #[cfg(test)]
 use quorate_model::ids::Digest;
-use quorate_model::ids::{MessageNumber, NodeId, Revision, SessionId, Timestamp};
-use quorate_model::message_log::{Found, Portion, PortionWriter, ShardCheck, read_messages};
+use quorate_model::ids::{NodeId, Offset, Revision, SessionId, Timestamp};
+use quorate_model::message_log::{
+    FetchedMessage, MessageBatch, MessageBatchWriter, ShardChunkValidator, read_messages,
+};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Command;
 use quorate_raft_store::{Engine, LogReader, StoreError};
@@ -15,13 +17,13 @@ use quorate_transport::Link;
 use tokio::time::Instant;
 
 use crate::config::CoreConfig;
-use crate::message_log::filter_set::Wanted;
+use crate::message_log::filter_set::FilterSet;
 use crate::message_log::machine::{self, ShardMachine};
 use crate::message_log::retention::purge;
-use crate::message_log::{Dealer, ShardLink};
+use crate::message_log::{ShardLink, SharedDispatcher};
 use crate::raft::io_mode::IoMode;
-use crate::raft::propose::batch_cache::OwnBatches;
-use crate::raft::replica::{Opening, Replica, Subject};
+use crate::raft::propose::batch_cache::BatchCache;
+use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState};
 use crate::raft::types::TypeConfig;
 use crate::state::clock::WallClock;
 use crate::state::core::StartError;
@@ -40,7 +42,7 @@ const PICKED_BYTES: usize = 1 << 20;
 pub(crate) struct Shard {
     pub(crate) number: u8,
     pub(crate) replica: Replica,
-    pub(crate) dealer: Arc<Dealer>,
+    pub(crate) dealer: Arc<SharedDispatcher>,
     machine: Arc<RwLock<ShardMachine>>,
     /// None after the end.
     log: Arc<Mutex<Option<LogReader<TypeConfig>>>>,
@@ -48,14 +50,14 @@ pub(crate) struct Shard {
 
 /// What a shard has.
 #[derive(Debug)]
-pub(crate) struct Holdings {
+pub(crate) struct ShardStats {
     /// Nobody needs the messages before it.
-    pub(crate) free: MessageNumber,
-    pub(crate) end: MessageNumber,
+    pub(crate) free: Offset,
+    pub(crate) end: Offset,
     /// The messages from it on are no more than may be kept.
-    pub(crate) first_within: MessageNumber,
+    pub(crate) first_within: Offset,
     /// The messages before it are older than they may be.
-    pub(crate) first_young: MessageNumber,
+    pub(crate) first_young: Offset,
     /// Those that it remembers requests of.
     pub(crate) nodes: Vec<NodeId>,
     /// The sessions that messages of QoS 2 have come from.
@@ -64,22 +66,22 @@ pub(crate) struct Holdings {
 
 /// A message that somebody wants and has not got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Waiting {
+pub(crate) struct BacklogMessage {
     /// When it came.
     pub(crate) time: Timestamp,
-    pub(crate) number: MessageNumber,
+    pub(crate) number: Offset,
     pub(crate) bytes: u64,
 }
 
 /// Some entries of the log, read back.
 #[derive(Debug)]
-pub(crate) struct Stretch {
+pub(crate) struct EntryRange {
     /// The number of the first message in them.
-    first: MessageNumber,
+    first: Offset,
     /// Nobody asks for those before it.
-    from: MessageNumber,
+    from: Offset,
     /// Those that nobody gets.
-    void: Vec<MessageNumber>,
+    void: Vec<Offset>,
     /// Packed, by their revisions.
     entries: Vec<(u64, Bytes)>,
 }
@@ -98,20 +100,20 @@ impl Shard {
             config.election_slot = (config.election_slot + u32::from(number)) % TURNS;
         }
         config.store.cache_bytes = CACHE_BYTES;
-        let own_batches = Arc::new(OwnBatches::new(config.limits.entries_in_flight));
+        let own_batches = Arc::new(BatchCache::new(config.limits.entries_in_flight));
         let machine = ShardMachine::new(Arc::clone(&own_batches));
         let applied = machine.watch_applied();
         let machine = Arc::new(RwLock::new(machine));
         let timed = Arc::clone(&machine);
-        let subject = Subject {
+        let subject = ReplicaState {
             machine: Arc::clone(&machine),
             own_batches,
             applied: applied.clone(),
             time: Box::new(move || machine::read(&timed).state().time()),
-            check: || Box::<ShardCheck>::default(),
+            check: || Box::<ShardChunkValidator>::default(),
         };
         let link = Arc::new(ShardLink { number, link });
-        let mut opening = Opening::open(config, subject, engine, io, link, clock).await?;
+        let mut opening = ReplicaBuilder::open(config, subject, engine, io, link, clock).await?;
         let cutting = purge::run(Arc::clone(opening.group()), Arc::clone(&machine), applied);
         opening.spawn("cutting of the log", cutting);
         Ok(Self {
@@ -141,17 +143,17 @@ impl Shard {
     }
 
     /// The number of the message that comes next, as far as this core knows.
-    pub(crate) fn end(&self) -> MessageNumber {
+    pub(crate) fn end(&self) -> Offset {
         machine::read(&self.machine).state().next_message()
     }
 
     /// Nobody can have the messages before it.
-    pub(crate) fn free_before(&self) -> MessageNumber {
+    pub(crate) fn free_before(&self) -> Offset {
         machine::read(&self.machine).state().free_before()
     }
 
     /// The messages that somebody may need.
-    pub(crate) fn held(&self) -> Range<MessageNumber> {
+    pub(crate) fn held(&self) -> Range<Offset> {
         let machine = machine::read(&self.machine);
         machine.state().free_before()..machine.state().next_message()
     }
@@ -161,10 +163,10 @@ impl Shard {
     }
 
     /// What somebody has to look at who wants to know what is not needed any more.
-    pub(crate) fn holdings(&self, limit_bytes: u64, since: Timestamp) -> Holdings {
+    pub(crate) fn holdings(&self, limit_bytes: u64, since: Timestamp) -> ShardStats {
         let machine = machine::read(&self.machine);
         let state = machine.state();
-        Holdings {
+        ShardStats {
             free: state.free_before(),
             end: state.next_message(),
             first_within: machine.first_within(limit_bytes),
@@ -178,18 +180,18 @@ impl Shard {
     /// None if this core has none yet.
     pub(crate) fn read(
         &self,
-        from: MessageNumber,
+        from: Offset,
         limit_bytes: usize,
-    ) -> Result<Option<Stretch>, StoreError> {
-        self.read_within(from..MessageNumber::LAST, limit_bytes)
+    ) -> Result<Option<EntryRange>, StoreError> {
+        self.read_within(from..Offset::LAST, limit_bytes)
     }
 
     /// The same, without entries that have none of those messages.
     fn read_within(
         &self,
-        range: Range<MessageNumber>,
+        range: Range<Offset>,
         limit_bytes: usize,
-    ) -> Result<Option<Stretch>, StoreError> {
+    ) -> Result<Option<EntryRange>, StoreError> {
         let (from, leaf, end, void) = {
             let machine = machine::read(&self.machine);
             let (state, journal) = (machine.state(), machine.journal());
@@ -206,7 +208,7 @@ impl Shard {
         let log = self.log().clone().ok_or(StoreError::Stopped)?;
         let entries = log.payloads(leaf.revision.get(), end.get(), limit_bytes)?;
         let first = leaf.first;
-        Ok((!entries.is_empty()).then_some(Stretch {
+        Ok((!entries.is_empty()).then_some(EntryRange {
             first,
             from,
             void,
@@ -218,24 +220,24 @@ impl Shard {
     /// entry `known`. With none, it says how far it is sure of that, which `until` may end.
     pub(crate) async fn search(
         &self,
-        from: MessageNumber,
+        from: Offset,
         known: Revision,
-        wanted: &mut Wanted,
+        wanted: &mut FilterSet,
         until: Instant,
-    ) -> Result<Portion, StoreError> {
+    ) -> Result<MessageBatch, StoreError> {
         self.collect(from, known, wanted, 1, until).await
     }
 
     /// Like [`Self::search`], but continues until it has found `min_bytes` of messages.
     pub(crate) async fn collect(
         &self,
-        from: MessageNumber,
+        from: Offset,
         known: Revision,
-        wanted: &mut Wanted,
+        wanted: &mut FilterSet,
         min_bytes: usize,
         until: Instant,
-    ) -> Result<Portion, StoreError> {
-        let (mut picked, mut next) = (PortionWriter::default(), from);
+    ) -> Result<MessageBatch, StoreError> {
+        let (mut picked, mut next) = (MessageBatchWriter::default(), from);
         loop {
             let range = self.next_wanted(next, known, wanted);
             next = range.start;
@@ -261,11 +263,11 @@ impl Shard {
     /// message comes after them.
     pub(crate) async fn count(
         &self,
-        from: MessageNumber,
+        from: Offset,
         known: Revision,
-        wanted: &mut Wanted,
+        wanted: &mut FilterSet,
         (most, until): (usize, Instant),
-    ) -> Result<(Vec<Waiting>, MessageNumber), StoreError> {
+    ) -> Result<(Vec<BacklogMessage>, Offset), StoreError> {
         let (mut waiting, mut next) = (Vec::new(), from);
         loop {
             let range = self.next_wanted(next, known, wanted);
@@ -278,7 +280,7 @@ impl Shard {
                     return false;
                 }
                 if wanted.has_message(&found) {
-                    waiting.push(Waiting {
+                    waiting.push(BacklogMessage {
                         time: found.time,
                         number: found.number,
                         bytes: (found.topic.len() + found.rest.len()) as u64,
@@ -295,15 +297,10 @@ impl Shard {
         }
     }
 
-    fn next_wanted(
-        &self,
-        from: MessageNumber,
-        known: Revision,
-        wanted: &Wanted,
-    ) -> Range<MessageNumber> {
+    fn next_wanted(&self, from: Offset, known: Revision, wanted: &FilterSet) -> Range<Offset> {
         let machine = machine::read(&self.machine);
         let found = machine.topics().find(from, known, &wanted.sought);
-        found.unwrap_or_else(|| machine.state().next_message().max(from)..MessageNumber::LAST)
+        found.unwrap_or_else(|| machine.state().next_message().max(from)..Offset::LAST)
     }
 
     /// What another core has to say to this shard.
@@ -312,7 +309,7 @@ impl Shard {
     }
 }
 
-impl Stretch {
+impl EntryRange {
     /// Those messages whose topics are wanted, up to the first for which a node had to know more
     /// than `known`, and not many more than `limit_bytes`.
     pub(crate) fn pick(
@@ -320,8 +317,8 @@ impl Stretch {
         known: Revision,
         limit_bytes: usize,
         mut wants: impl FnMut(&str) -> bool,
-    ) -> Result<Portion, StoreError> {
-        let mut picked = PortionWriter::default();
+    ) -> Result<MessageBatch, StoreError> {
+        let mut picked = MessageBatchWriter::default();
         let next = self.visit(known, |found| {
             if picked.len() >= limit_bytes {
                 return false;
@@ -339,8 +336,8 @@ impl Stretch {
     fn visit(
         &self,
         known: Revision,
-        mut take: impl FnMut(Found<'_>) -> bool,
-    ) -> Result<MessageNumber, StoreError> {
+        mut take: impl FnMut(FetchedMessage<'_>) -> bool,
+    ) -> Result<Offset, StoreError> {
         let mut number = self.first;
         for (index, payload) in &self.entries {
             let batch = wire::decode_batch(payload)
@@ -351,7 +348,7 @@ impl Stretch {
                     continue;
                 };
                 for message in read_messages(messages).flatten() {
-                    let found = Found {
+                    let found = FetchedMessage {
                         number,
                         view: *view,
                         time: batch.time,

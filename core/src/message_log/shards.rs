@@ -9,19 +9,19 @@ use bytes::Bytes;
 use futures::future::{join_all, select_all};
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::LogLayout;
-use quorate_model::protocol::control::{ControlAnswer, ControlRequest, LedShard};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, ShardLeaderReport};
 use quorate_transport::Service;
 use tokio::sync::{Mutex, watch};
 
-use crate::api::control::{self, Control, REPORT_TIMEOUT};
-use crate::membership::reconciler::{self, Kept};
+use crate::api::control::{self, ControlService, REPORT_TIMEOUT};
+use crate::membership::reconciler::{self, ReconciledGroup};
 use crate::message_log::leader_balance;
 use crate::message_log::retention::trim;
 use crate::message_log::shared::fetch;
 use crate::message_log::{Shard, addressed};
 use crate::metrics::Role;
-use crate::node::active_member::Life;
-use crate::node::core_node::{Inner, World};
+use crate::node::active_member::ActiveMember;
+use crate::node::core_node::{Inner, NodeContext};
 use crate::node::error::NodeError;
 use crate::raft::membership::{self, FormError};
 use crate::raft::wire::message::{PeerResponse, Refusal};
@@ -80,12 +80,12 @@ impl Shards {
     }
 
     /// Those that this core leads.
-    pub(crate) fn led(&self) -> Vec<LedShard> {
+    pub(crate) fn led(&self) -> Vec<ShardLeaderReport> {
         let open = self.open.borrow();
         let led = open.iter().filter_map(|shard| {
             let metrics = shard.replica.metrics();
             let leads = metrics.role == Role::Leader && !metrics.has_lost_majority();
-            leads.then(|| LedShard {
+            leads.then(|| ShardLeaderReport {
                 number: shard.number,
                 nodes: metrics.voters.union(&metrics.learners).copied().collect(),
             })
@@ -115,23 +115,23 @@ impl Shards {
 
 /// Whether that core has no part in any shard. Their leaders say so: who is out of a group hears
 /// nothing from it any more, and does not know.
-pub(crate) async fn are_without(control: &Control, node: NodeId) -> bool {
+pub(crate) async fn are_without(control: &ControlService, node: NodeId) -> bool {
     let accounts = accounts(control).await;
-    let is_without = |accounts: &Vec<LedShard>| {
+    let is_without = |accounts: &Vec<ShardLeaderReport>| {
         !accounts.is_empty() && accounts.iter().all(|shard| !shard.nodes.contains(&node))
     };
     accounts.iter().all(is_without)
 }
 
 /// The shards that nobody leads: the cores that are there are no majority of those that have them.
-pub(crate) async fn unled(control: &Control) -> Vec<usize> {
+pub(crate) async fn unled(control: &ControlService) -> Vec<usize> {
     let accounts = accounts(control).await.into_iter().enumerate();
     let unled = accounts.filter(|(_, accounts)| accounts.is_empty());
     unled.map(|(number, _)| number).collect()
 }
 
 /// What leaders say of each shard.
-async fn accounts(control: &Control) -> Vec<Vec<LedShard>> {
+async fn accounts(control: &ControlService) -> Vec<Vec<ShardLeaderReport>> {
     let (layout, others) = control
         .core
         .read_stale(|state| {
@@ -145,7 +145,7 @@ async fn accounts(control: &Control) -> Vec<Vec<LedShard>> {
         let transport = control.transport.get()?;
         let request = ControlRequest::LedShards;
         match control::ask(transport, *other, &request, REPORT_TIMEOUT).await {
-            Ok(ControlAnswer::LedShards(led)) => Some(led),
+            Ok(ControlResponse::LedShards(led)) => Some(led),
             _ => None,
         }
     });
@@ -161,7 +161,7 @@ async fn accounts(control: &Control) -> Vec<Vec<LedShard>> {
 }
 
 /// Runs as long as the life does.
-pub(crate) async fn run(inner: Arc<Inner>, life: Arc<Life>) {
+pub(crate) async fn run(inner: Arc<Inner>, life: Arc<ActiveMember>) {
     let mut applied = life.core.watch_applied();
     let layout = loop {
         applied.borrow_and_update();
@@ -190,7 +190,7 @@ pub(crate) async fn run(inner: Arc<Inner>, life: Arc<Life>) {
                 Err(error @ FormError::NotAMember { .. }) => return inner.fail(error.to_string()),
             }
         }
-        let kept = Kept::Shard(shard.clone());
+        let kept = ReconciledGroup::Shard(shard.clone());
         let keeper = reconciler::run(Arc::clone(&life.control), kept, life.roster.watch());
         life.spawn(keeper).await;
         let freeing = trim::run(Arc::clone(&life.control), shard.clone());
@@ -207,7 +207,11 @@ pub(crate) async fn run(inner: Arc<Inner>, life: Arc<Life>) {
     }
 }
 
-async fn open(world: Arc<World>, life: Arc<Life>, layout: LogLayout) -> Result<(), NodeError> {
+async fn open(
+    world: Arc<NodeContext>,
+    life: Arc<ActiveMember>,
+    layout: LogLayout,
+) -> Result<(), NodeError> {
     let _opening = life.shards.opening.lock().await;
     if *life.shards.is_over.borrow() {
         return Ok(());

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use quorate_model::ids::{MessageNumber, Revision};
+use quorate_model::ids::{Offset, Revision};
 use quorate_model::topic::filter::TopicFilter;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -30,7 +30,7 @@ pub(super) struct TopicIndex {
 
 #[derive(Debug)]
 struct Part {
-    first: MessageNumber,
+    first: Offset,
     bits: Box<[u64]>,
     /// The latest entry that a publisher's node knew: who has subscribed up to it may want more of
     /// the part than before.
@@ -41,11 +41,11 @@ struct Part {
 
 /// The words that all topics have which a filter matches.
 #[derive(Debug)]
-pub(super) struct Sought(Vec<u64>);
+pub(super) struct FilterTerms(Vec<u64>);
 
 impl TopicIndex {
     /// Messages come in the order of their numbers.
-    pub(super) fn add(&mut self, message: MessageNumber, view: Revision, topic: &str) {
+    pub(super) fn add(&mut self, message: Offset, view: Revision, topic: &str) {
         let is_full = |part: &Part| part.messages >= MOST_MESSAGES || part.words >= MOST_WORDS;
         if self.parts.back().is_none_or(is_full) {
             self.parts.push_back(Part::new(message));
@@ -60,7 +60,7 @@ impl TopicIndex {
         }
     }
 
-    pub(super) fn forget_before(&mut self, message: MessageNumber) {
+    pub(super) fn forget_before(&mut self, message: Offset) {
         while let Some(second) = self.parts.get(1)
             && second.first <= message
         {
@@ -72,10 +72,10 @@ impl TopicIndex {
     /// through together, what is sought being that as of the entry `known`. None if there are none so far.
     pub(super) fn find(
         &self,
-        from: MessageNumber,
+        from: Offset,
         known: Revision,
-        sought: &[Sought],
-    ) -> Option<Range<MessageNumber>> {
+        sought: &[FilterTerms],
+    ) -> Option<Range<Offset>> {
         let after = self.parts.partition_point(|part| part.first <= from);
         let mut parts = self.parts.range(after.saturating_sub(1)..);
         let may_have = |part: &Part| part.view > known || sought.iter().any(|it| part.has(it));
@@ -83,12 +83,12 @@ impl TopicIndex {
         let end = (1..)
             .zip(parts)
             .find(|(count, part)| *count == MOST_TOGETHER || !may_have(part));
-        Some(first..end.map_or(MessageNumber::LAST, |(_, end)| end.first))
+        Some(first..end.map_or(Offset::LAST, |(_, end)| end.first))
     }
 }
 
 impl Part {
-    fn new(first: MessageNumber) -> Self {
+    fn new(first: Offset) -> Self {
         Self {
             first,
             bits: vec![0; (BITS / 64) as usize].into(),
@@ -107,13 +107,13 @@ impl Part {
         self.words += u32::from(is_new);
     }
 
-    fn has(&self, sought: &Sought) -> bool {
+    fn has(&self, sought: &FilterTerms) -> bool {
         let mut places = sought.0.iter().flat_map(|word| places(*word));
         places.all(|(at, bit)| self.bits[at] & bit != 0)
     }
 }
 
-impl Sought {
+impl FilterTerms {
     pub(super) fn new(filter: &TopicFilter) -> Self {
         let pattern = filter.pattern();
         if !pattern.contains(['+', '#']) {
@@ -145,8 +145,8 @@ mod tests {
 
     const KNOWN: Revision = Revision::new(4);
 
-    fn sought(filter: &str) -> [Sought; 1] {
-        [Sought::new(&TopicFilter::new(filter).unwrap())]
+    fn sought(filter: &str) -> [FilterTerms; 1] {
+        [FilterTerms::new(&TopicFilter::new(filter).unwrap())]
     }
 
     #[test]
@@ -158,12 +158,12 @@ mod tests {
                 true => String::from("rare/x"),
                 false => format!("meters/{}/power", number * 7 % 30_000),
             };
-            index.add(MessageNumber::new(number), KNOWN, &topic);
+            index.add(Offset::new(number), KNOWN, &topic);
         }
         for filter in ["rare/x", "rare/#", "+/x"] {
             let (sought, mut at, mut parts) = (sought(filter), 0, 0);
             let mut found: Vec<u64> = Vec::new();
-            while let Some(next) = index.find(MessageNumber::new(at), KNOWN, &sought) {
+            while let Some(next) = index.find(Offset::new(at), KNOWN, &sought) {
                 let next = next.start.get()..next.end.get().min(1_000_000);
                 found.extend(rare.into_iter().filter(|it| next.contains(it)));
                 parts += next.clone().count() / MOST_MESSAGES as usize;
@@ -175,9 +175,9 @@ mod tests {
             assert_eq!(found, rare, "{filter}");
             assert!(parts < index.parts.len() / 10, "{filter}: {parts} parts");
         }
-        index.forget_before(MessageNumber::new(900_000));
+        index.forget_before(Offset::new(900_000));
         assert!(index.parts[0].first.get() <= 900_000 && index.parts[1].first.get() > 900_000);
-        let from = MessageNumber::new(0);
+        let from = Offset::new(0);
         assert_eq!(index.find(from, KNOWN, &[]), None);
         // Somebody may have subscribed since.
         let found = index.find(from, Revision::new(3), &[]);
@@ -192,14 +192,14 @@ mod tests {
         ) {
             let mut index = TopicIndex::default();
             let filter = TopicFilter::new(filter).unwrap();
-            let sought = [Sought::new(&filter)];
+            let sought = [FilterTerms::new(&filter)];
             for (number, topic) in (1..).zip(&topics) {
-                index.add(MessageNumber::new(number), KNOWN, topic);
+                index.add(Offset::new(number), KNOWN, topic);
                 let is_wanted = TopicName::new(topic.clone()).is_ok_and(|it| filter.matches(&it));
                 if is_wanted {
-                    let found = index.find(MessageNumber::new(number), KNOWN, &sought);
+                    let found = index.find(Offset::new(number), KNOWN, &sought);
                     let found = found.map(|found| found.start);
-                    prop_assert_eq!(found, Some(MessageNumber::new(number)));
+                    prop_assert_eq!(found, Some(Offset::new(number)));
                 }
             }
         }

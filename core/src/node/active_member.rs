@@ -12,48 +12,48 @@ use quinn::AsyncUdpSocket;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_transport::admission::PeerHint;
 use quorate_transport::{
-    Backoff, Caller, Courier, FlowReceiver, Hello, KnownPeer, Link, LinkError, Parts,
-    PeerDirectory, Serve, Service, Transport, hand_over,
+    Backoff, Caller, ForwardHandler, Hello, KnownPeer, Link, LinkError, OneWayReceiver,
+    PeerDirectory, Serve, Service, Transport, TransportParts, hand_over,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::api::control::Control;
+use crate::api::control::ControlService;
 use crate::config::CoreConfig;
 use crate::feed::{FeedLog, FeedServer};
-use crate::lease::agent::Pulse;
-use crate::lease::table::Leases;
-use crate::membership::admission::Door;
-use crate::membership::peer_sync::Roster;
-use crate::membership::reconciler::Kept;
+use crate::lease::agent::LeaseAgent;
+use crate::lease::table::LeaseTable;
+use crate::membership::admission::AdmissionService;
+use crate::membership::peer_sync::PeerSync;
+use crate::membership::reconciler::ReconciledGroup;
 use crate::membership::{autoclean, reconciler};
 use crate::message_log::retention::{backlog_quota, disk_space};
 use crate::message_log::server::LogServer;
 use crate::message_log::shards::Shards;
-use crate::node::core_node::World;
+use crate::node::core_node::NodeContext;
 use crate::node::error::NodeError;
-use crate::node::identity::{Membership, Stage};
-use crate::node::incarnation::{Outlook, announce};
+use crate::node::identity::{MemberStage, Membership};
+use crate::node::incarnation::{IncarnationStatus, announce};
 use crate::sessions::wills;
-use crate::state::cluster_time::CommonTime;
+use crate::state::cluster_time::ClusterTime;
 use crate::state::core::Core;
 
 pub(crate) const GOODBYE: Duration = Duration::from_secs(1);
 
-pub(crate) struct Life {
+pub(crate) struct ActiveMember {
     pub(crate) node: NodeId,
     pub(crate) core: Core,
     pub(crate) transport: Transport,
-    pub(crate) control: Arc<Control>,
-    pub(crate) roster: Arc<Roster>,
+    pub(crate) control: Arc<ControlService>,
+    pub(crate) roster: Arc<PeerSync>,
     pub(crate) directory: Arc<PeerDirectory>,
     pub(crate) shards: Arc<Shards>,
-    pub(crate) time: Arc<CommonTime>,
+    pub(crate) time: Arc<ClusterTime>,
     /// All nodes that serve clients have heeded that much.
     pub(crate) watermark: watch::Receiver<Revision>,
     /// Until when this node may serve clients, unless a leader hears of it again.
     pub(crate) serves_until: watch::Receiver<Option<Instant>>,
-    pub(crate) outlook: watch::Receiver<Outlook>,
+    pub(crate) outlook: watch::Receiver<IncarnationStatus>,
     stop: watch::Sender<bool>,
     tasks: tokio::sync::Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
@@ -61,21 +61,21 @@ pub(crate) struct Life {
 /// What a node has told the cluster of its clients holds for a life, and until the node gets a
 /// snapshot: what others told it meanwhile is not in that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stand {
+pub struct SyncGeneration {
     life: Incarnation,
     snapshots: u64,
 }
 
-impl Life {
+impl ActiveMember {
     pub(crate) async fn begin(
-        world: &Arc<World>,
+        world: &Arc<NodeContext>,
         membership: &Membership,
         incarnation: Incarnation,
         socket: Arc<dyn AsyncUdpSocket>,
     ) -> Result<Arc<Self>, NodeError> {
         let node = membership.node;
         // A vote that is forgotten can be given twice.
-        let has_promised = !matches!(membership.stage, Stage::Forming(_));
+        let has_promised = !matches!(membership.stage, MemberStage::Forming(_));
         if has_promised && !world.surroundings.has_store(node) {
             return Err(NodeError::LogLost { node });
         }
@@ -90,7 +90,7 @@ impl Life {
             directory.set_member(node, name, addresses, incarnation);
         }
         let log = Arc::new(FeedLog::new(Arc::clone(&world.observer)));
-        let roster = Roster::new(node, Arc::clone(&directory), Arc::clone(&log) as _);
+        let roster = PeerSync::new(node, Arc::clone(&directory), Arc::clone(&log) as _);
         let roster = Arc::new(roster);
         let config = CoreConfig {
             has_clients: membership.roles.is_replicant(),
@@ -99,7 +99,7 @@ impl Life {
             ..CoreConfig::new(node, incarnation, membership.election_slot)
         };
         let time = (!has_promised).then(|| world.clock.now());
-        let time = Arc::new(CommonTime::new(time));
+        let time = Arc::new(ClusterTime::new(time));
         let link = Arc::<LateLink>::default();
         let core = Core::start(
             (world.settings.tune)(config),
@@ -110,7 +110,7 @@ impl Life {
             Arc::clone(&roster) as _,
         )
         .await?;
-        let control = Arc::new(Control {
+        let control = Arc::new(ControlService {
             core: core.clone(),
             name: world.settings.name.clone(),
             version: world.settings.version.clone(),
@@ -120,13 +120,13 @@ impl Life {
             surroundings: Arc::clone(&world.surroundings),
             clients: Arc::clone(&world.settings.clients),
             courier: Arc::clone(&world.settings.courier),
-            leases: Leases::new(core.config().timing.lease_expiry),
+            leases: LeaseTable::new(core.config().timing.lease_expiry),
             shards: Arc::new(Shards::new()),
             clock: Arc::clone(&world.clock),
         });
         let shards = Arc::clone(&control.shards);
         let own = Origin { node, incarnation };
-        let pulse = Arc::new(Pulse {
+        let pulse = Arc::new(LeaseAgent {
             control: Arc::clone(&control),
             followers: Arc::default(),
             own: membership.roles.is_replicant().then_some(own),
@@ -145,7 +145,7 @@ impl Life {
         );
         let known = Arc::clone(&directory);
         let services = Services {
-            door: Arc::new(Door {
+            door: Arc::new(AdmissionService {
                 core: core.clone(),
                 cluster: membership.cluster,
                 world: Arc::clone(world),
@@ -166,7 +166,7 @@ impl Life {
         roster.set_transport(transport.clone());
         let _ = control.transport.set(transport.clone());
         world.settings.courier.begin(&transport);
-        let (outlook, seen) = watch::channel(Outlook::Unannounced);
+        let (outlook, seen) = watch::channel(IncarnationStatus::Unannounced);
         let life = Arc::new(Self {
             node,
             core,
@@ -184,7 +184,7 @@ impl Life {
         });
         let keeper = reconciler::run(
             Arc::clone(&life.control),
-            Kept::Cluster,
+            ReconciledGroup::Cluster,
             life.roster.watch(),
         );
         life.spawn(keeper).await;
@@ -214,8 +214,8 @@ impl Life {
         Ok(life)
     }
 
-    pub(crate) fn stand(&self) -> Stand {
-        Stand {
+    pub(crate) fn stand(&self) -> SyncGeneration {
+        SyncGeneration {
             life: self.transport.incarnation(),
             snapshots: self.roster.snapshots(),
         }
@@ -249,13 +249,13 @@ impl Life {
 }
 
 fn start_transport(
-    world: &Arc<World>,
+    world: &Arc<NodeContext>,
     membership: &Membership,
     incarnation: Incarnation,
     (socket, directory, services): (Arc<dyn AsyncUdpSocket>, Arc<PeerDirectory>, Services),
 ) -> Result<Transport, NodeError> {
     let settings = &world.settings;
-    let transport = Transport::start(Parts {
+    let transport = Transport::start(TransportParts {
         config: settings.transport.clone(),
         environment: settings.environment.clone(),
         socket,
@@ -282,7 +282,7 @@ fn start_transport(
 
 /// Lets a core that this node knows know where this node is: its own attempts
 /// may go to an address of before, and pause after they failed.
-async fn introduce(control: Arc<Control>, directory: Arc<PeerDirectory>, to: NodeId) {
+async fn introduce(control: Arc<ControlService>, directory: Arc<PeerDirectory>, to: NodeId) {
     let mut backoff = Backoff::default();
     while control.ask_report(to).await.is_none() && directory.entry(to).is_some() {
         backoff.wait().await;
@@ -291,10 +291,10 @@ async fn introduce(control: Arc<Control>, directory: Arc<PeerDirectory>, to: Nod
 
 /// What others ask of this node.
 struct Services {
-    door: Arc<Door>,
-    control: Arc<Control>,
+    door: Arc<AdmissionService>,
+    control: Arc<ControlService>,
     feed: Arc<FeedServer>,
-    courier: Arc<dyn Courier>,
+    courier: Arc<dyn ForwardHandler>,
 }
 
 impl Serve for Services {
@@ -331,7 +331,7 @@ impl Serve for Services {
         &self,
         peer: KnownPeer,
         service: Service,
-        flow: FlowReceiver,
+        flow: OneWayReceiver,
     ) -> BoxFuture<'static, ()> {
         match (service, self.control.transport.get()) {
             (Service::Detour, Some(transport)) => transport.clone().carry(peer, flow).boxed(),
@@ -370,7 +370,7 @@ impl Link for LateLink {
     }
 }
 
-impl std::fmt::Debug for Life {
+impl std::fmt::Debug for ActiveMember {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Life")
             .field("node", &self.node)

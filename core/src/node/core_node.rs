@@ -19,30 +19,30 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::LogLayout;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 use quorate_model::timing::Timing;
 use quorate_raft_store::Engine;
 use quorate_transport::{
-    CookieKey, Courier, Credentials, Environment, Refusals, Transport, TransportConfig,
+    CookieKey, Credentials, Environment, ForwardHandler, RefusalLog, Transport, TransportConfig,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::bootstrap::bootstrapper::{self, Sought};
+use crate::bootstrap::bootstrapper::{self, BootstrapStatus};
 use crate::bootstrap::init;
-use crate::bootstrap::mode::Beginning;
+use crate::bootstrap::mode::BootstrapMode;
 use crate::bootstrap::startup::{begin_life, lone_membership, new_node_id};
 use crate::config::CoreConfig;
 use crate::membership::join_error::JoinError;
-use crate::membership::operation::{Step, Work};
+use crate::membership::operation::{MembershipOperation, OperationStep};
 use crate::membership::{certificates, join, promotion};
 use crate::message_log::shards;
-use crate::node::active_member::{Life, Stand};
+use crate::node::active_member::{ActiveMember, SyncGeneration};
 use crate::node::error::NodeError;
-use crate::node::identity::{Candidacy, Membership, NodeIdentity, Stage, Standing};
-use crate::node::incarnation::Outlook;
+use crate::node::identity::{Candidacy, MemberStage, Membership, MembershipState, NodeIdentity};
+use crate::node::incarnation::IncarnationStatus;
 use crate::node::leader_logging;
-use crate::node::platform::Surroundings;
+use crate::node::platform::Platform;
 use crate::state::clock::WallClock;
 use crate::state::core::Core;
 use crate::state::observer::ApplyObserver;
@@ -64,29 +64,29 @@ pub struct NodeSettings {
     pub cookie: Option<CookieKey>,
     /// Of the operator's own authority, in place of the cluster's.
     pub pki: Option<Credentials>,
-    pub beginning: Beginning,
+    pub beginning: BootstrapMode,
     /// Of the message log, if this node forms the cluster.
     pub shards: u8,
     pub timing: Timing,
     pub transport: TransportConfig,
     pub environment: Environment,
     /// Takes part in the messages between nodes.
-    pub courier: Arc<dyn Courier>,
+    pub courier: Arc<dyn ForwardHandler>,
     /// How many clients are connected to the node; none where it serves none.
     pub clients: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
     /// A bug that a test looks for.
-    pub planted: Planted,
+    pub planted: ActiveMutant,
     /// Adapts the settings of the core to the machine.
     pub tune: Box<dyn Fn(CoreConfig) -> CoreConfig + Send + Sync>,
 }
 
 /// All that the parts of a node share.
-pub(crate) struct World {
+pub(crate) struct NodeContext {
     pub(crate) settings: NodeSettings,
-    pub(crate) surroundings: Arc<dyn Surroundings>,
+    pub(crate) surroundings: Arc<dyn Platform>,
     pub(crate) clock: Arc<dyn WallClock>,
     pub(crate) observer: Arc<dyn ApplyObserver>,
-    pub(crate) refusals: Arc<Refusals>,
+    pub(crate) refusals: Arc<RefusalLog>,
     /// It is about to give its own cluster up, and lets nobody into that.
     pub(crate) is_joining: AtomicBool,
     /// The store of an identity that is about to be taken on.
@@ -99,10 +99,10 @@ pub struct CoreNode {
 }
 
 pub(crate) struct Inner {
-    pub(crate) world: Arc<World>,
+    pub(crate) world: Arc<NodeContext>,
     identity: Mutex<NodeIdentity>,
-    life: watch::Sender<Option<Arc<Life>>>,
-    pub(crate) work: watch::Sender<Option<Work>>,
+    life: watch::Sender<Option<Arc<ActiveMember>>>,
+    pub(crate) work: watch::Sender<Option<MembershipOperation>>,
     /// One change of standing at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// One write of the identity at a time.
@@ -113,7 +113,7 @@ pub(crate) struct Inner {
     pub(crate) lapsed: Notify,
     /// Where it is found while it is in no cluster.
     pub(crate) lobby: tokio::sync::Mutex<Option<Transport>>,
-    pub(crate) sought: watch::Sender<Sought>,
+    pub(crate) sought: watch::Sender<BootstrapStatus>,
     failure: watch::Sender<Option<String>>,
     pub(crate) is_stopping: watch::Sender<bool>,
     had_life: AtomicBool,
@@ -136,11 +136,11 @@ pub enum Phase {
 impl CoreNode {
     pub async fn start(
         settings: NodeSettings,
-        surroundings: Arc<dyn Surroundings>,
+        surroundings: Arc<dyn Platform>,
         clock: Arc<dyn WallClock>,
         observer: Arc<dyn ApplyObserver>,
     ) -> Result<Self, NodeError> {
-        let world = Arc::new(World {
+        let world = Arc::new(NodeContext {
             settings,
             surroundings,
             clock,
@@ -200,21 +200,26 @@ impl CoreNode {
     }
 
     /// What a node that is in no cluster yet begins as.
-    fn next_standing(&self, standing: &Standing) -> Result<Option<Standing>, NodeError> {
+    fn next_standing(
+        &self,
+        standing: &MembershipState,
+    ) -> Result<Option<MembershipState>, NodeError> {
         let world = &self.inner.world;
         Ok(match (standing, &world.settings.beginning) {
-            (Standing::Fresh, Beginning::Together(_)) => Some(Standing::Waiting(Candidacy {
-                node: new_node_id(world),
-                only_joins: false,
-                promise: None,
-                has_claimed: false,
-            })),
-            (Standing::Fresh | Standing::Waiting(_), Beginning::Alone) => {
+            (MembershipState::Fresh, BootstrapMode::Together(_)) => {
+                Some(MembershipState::Waiting(Candidacy {
+                    node: new_node_id(world),
+                    only_joins: false,
+                    promise: None,
+                    has_claimed: false,
+                }))
+            }
+            (MembershipState::Fresh | MembershipState::Waiting(_), BootstrapMode::Alone) => {
                 if let Some(founder) = standing.promised_to() {
                     let founder = founder.clone();
                     return Err(NodeError::Promised { founder });
                 }
-                Some(Standing::In(lone_membership(world, standing)?))
+                Some(MembershipState::In(lone_membership(world, standing)?))
             }
             _ => None,
         })
@@ -237,40 +242,40 @@ impl CoreNode {
         let identity = self.inner.identity();
         let leaves = matches!(
             *self.inner.work.borrow(),
-            Some(Work {
-                step: Step::HandingOver | Step::Leaving,
+            Some(MembershipOperation {
+                step: OperationStep::HandingOver | OperationStep::Leaving,
                 outcome: None,
                 ..
             })
         );
         match identity.standing {
-            Standing::In(_) if leaves || self.inner.is_retiring() => Phase::Leaving,
-            Standing::In(Membership {
-                stage: Stage::Joining,
+            MembershipState::In(_) if leaves || self.inner.is_retiring() => Phase::Leaving,
+            MembershipState::In(Membership {
+                stage: MemberStage::Joining,
                 ..
             }) => Phase::Joining,
             _ if identity.joining.is_some() => Phase::Joining,
-            Standing::In(_) => Phase::Member,
-            Standing::Fresh | Standing::Waiting(_) => Phase::Idle,
-            Standing::Out { .. } => Phase::Removed,
+            MembershipState::In(_) => Phase::Member,
+            MembershipState::Fresh | MembershipState::Waiting(_) => Phase::Idle,
+            MembershipState::Out { .. } => Phase::Removed,
         }
     }
 
     /// The join or leave that runs, or ended last.
-    pub fn watch_work(&self) -> watch::Receiver<Option<Work>> {
+    pub fn watch_work(&self) -> watch::Receiver<Option<MembershipOperation>> {
         self.inner.work.subscribe()
     }
 
     /// Whether the cluster knows that this life has begun.
     pub fn is_up(&self) -> bool {
         let life = self.inner.life();
-        life.is_some_and(|life| *life.outlook.borrow() == Outlook::Up)
+        life.is_some_and(|life| *life.outlook.borrow() == IncarnationStatus::Up)
     }
 
     /// Whether this core has read its part of the message log, which a restart may take a while
     /// for. Others may need its vote there.
     pub fn has_log(&self) -> bool {
-        let is_there = |life: Arc<Life>| {
+        let is_there = |life: Arc<ActiveMember>| {
             let layout = life.core.read_stale(|state| LogLayout::of(state.view()));
             layout.value.is_none() || life.shards.are_open()
         };
@@ -282,7 +287,7 @@ impl CoreNode {
         *self.inner.life()?.serves_until.borrow()
     }
 
-    pub fn stand(&self) -> Option<Stand> {
+    pub fn stand(&self) -> Option<SyncGeneration> {
         self.inner.life().map(|life| life.stand())
     }
 
@@ -348,7 +353,7 @@ impl Inner {
         })
     }
 
-    pub(crate) fn life(&self) -> Option<Arc<Life>> {
+    pub(crate) fn life(&self) -> Option<Arc<ActiveMember>> {
         self.life.borrow().clone()
     }
 
@@ -357,20 +362,21 @@ impl Inner {
     /// An unboxed future is compiled in the crate that polls it, together with every task that it
     /// spawns. That would put openraft in the `node` crate, which `release` does not optimize.
     #[inline(never)]
-    pub(crate) fn live(self: &Arc<Self>) -> BoxFuture<'_, Result<Arc<Life>, NodeError>> {
+    pub(crate) fn live(self: &Arc<Self>) -> BoxFuture<'_, Result<Arc<ActiveMember>, NodeError>> {
         Box::pin(self.start_incarnation())
     }
 
-    async fn start_incarnation(self: &Arc<Self>) -> Result<Arc<Life>, NodeError> {
+    async fn start_incarnation(self: &Arc<Self>) -> Result<Arc<ActiveMember>, NodeError> {
         let identity = self.identity();
         let Some(membership) = identity.membership() else {
             return Err(NodeError::Failed(String::from("the node is in no cluster")));
         };
         self.close_lobby().await;
         let socket = self.bind().await?;
-        let life = Life::begin(&self.world, membership, identity.incarnation, socket).await?;
+        let life =
+            ActiveMember::begin(&self.world, membership, identity.incarnation, socket).await?;
         self.life.send_replace(Some(Arc::clone(&life)));
-        if let Stage::Forming(key) = &membership.stage {
+        if let MemberStage::Forming(key) = &membership.stage {
             let forming = init::run(
                 Arc::clone(self),
                 Arc::clone(&life),
@@ -379,7 +385,7 @@ impl Inner {
             );
             life.spawn(forming).await;
         }
-        if membership.stage == Stage::Joining {
+        if membership.stage == MemberStage::Joining {
             life.spawn(promotion::arrive(Arc::clone(self), Arc::clone(&life)))
                 .await;
         }
@@ -433,7 +439,7 @@ impl Inner {
     }
 
     /// Acts on how a life ends that nobody here ended.
-    async fn watch(self: Arc<Self>, life: Arc<Life>) {
+    async fn watch(self: Arc<Self>, life: Arc<ActiveMember>) {
         let mut outlook = life.outlook.clone();
         let mut lives = self.life.subscribe();
         loop {
@@ -448,16 +454,16 @@ impl Inner {
             }
             let now = outlook.borrow_and_update().clone();
             match now {
-                Outlook::Unannounced | Outlook::Up => {}
-                Outlook::Lapsed => return self.lapsed.notify_one(),
-                Outlook::Removed => return self.retire(&life).await,
-                Outlook::Outlived { detail } => return self.stop_for_good(&detail).await,
+                IncarnationStatus::Unannounced | IncarnationStatus::Up => {}
+                IncarnationStatus::Lapsed => return self.lapsed.notify_one(),
+                IncarnationStatus::Removed => return self.retire(&life).await,
+                IncarnationStatus::Outlived { detail } => return self.stop_for_good(&detail).await,
             }
         }
     }
 
     /// The cluster has removed this node; its data has no worth any more.
-    pub(crate) async fn retire(self: &Arc<Self>, life: &Arc<Life>) {
+    pub(crate) async fn retire(self: &Arc<Self>, life: &Arc<ActiveMember>) {
         let _changing = self.changing.lock().await;
         let is_present = self
             .life()
@@ -465,7 +471,7 @@ impl Inner {
         if !is_present {
             return;
         }
-        let is_leaving = |work: &Work| !work.step.is_joining();
+        let is_leaving = |work: &MembershipOperation| !work.step.is_joining();
         if self.work.borrow().as_ref().is_some_and(is_leaving) {
             tracing::info!("this node has left its cluster");
         } else {

@@ -5,7 +5,7 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::NodeId;
 use quorate_raft_store::{RECOVERY_ADVICE, StoreError};
-use quorate_transport::{AuthorityError, CredentialsError, TransportError};
+use quorate_transport::{CaError, CredentialsError, TransportError};
 
 use crate::node::platform::DiskError;
 use crate::state::core::StartError;
@@ -26,7 +26,7 @@ pub enum NodeError {
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
     #[error(transparent)]
-    Authority(#[from] AuthorityError),
+    Authority(#[from] CaError),
     #[error(
         "this node is {stored}, and its configuration says {configured}; a name is chosen once"
     )]

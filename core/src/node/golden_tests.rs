@@ -11,13 +11,13 @@ use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp, TokenId};
-use quorate_model::protocol::control::{ControlAnswer, ControlRequest, NodeReport};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 
 use crate::metrics::Role;
-use crate::node::identity::{Membership, NodeIdentity, PendingJoin, Stage, Standing};
+use crate::node::identity::{MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin};
 use quorate_transport::ProtocolRange;
 use quorate_transport::admission::{
-    AdmissionAnswer, AdmissionRefusal, AdmissionRequest, Admitted, Application, KnownCores,
+    AdmissionRefusal, AdmissionRequest, AdmissionResponse, Admitted, JoinApplication, KnownCores,
     PeerHint, Proof, StoredCredentials,
 };
 
@@ -39,14 +39,14 @@ fn identity() -> NodeIdentity {
         is_outlived: false,
         name: name(),
         incarnation: Incarnation::new(7),
-        standing: Standing::In(Membership {
+        standing: MembershipState::In(Membership {
             cluster: ClusterId::new(9),
             cluster_name: ClusterName::new("quorate").unwrap(),
             configured_name: ClusterName::new("mine").unwrap(),
             node: NodeId::new(1),
             roles: Roles::Core,
             election_slot: 2,
-            stage: Stage::Forming(SecretKey::new(vec![1, 2, 3])),
+            stage: MemberStage::Forming(SecretKey::new(vec![1, 2, 3])),
             credentials: StoredCredentials {
                 key: SecretKey::new(vec![4, 5]),
                 certificate: vec![6, 7],
@@ -68,7 +68,7 @@ fn identity() -> NodeIdentity {
 }
 
 fn application() -> AdmissionRequest {
-    AdmissionRequest::Admit(Application {
+    AdmissionRequest::Admit(JoinApplication {
         protocols: ProtocolRange { min: 1, max: 3 },
         candidate: Candidate {
             id: NodeId::new(1),
@@ -87,8 +87,8 @@ fn application() -> AdmissionRequest {
     })
 }
 
-fn admitted() -> AdmissionAnswer {
-    AdmissionAnswer::Admitted(Box::new(Admitted {
+fn admitted() -> AdmissionResponse {
+    AdmissionResponse::Admitted(Box::new(Admitted {
         cluster: ClusterId::new(9),
         cluster_name: ClusterName::new("quorate").unwrap(),
         election_slot: Some(1),
@@ -98,8 +98,8 @@ fn admitted() -> AdmissionAnswer {
     }))
 }
 
-fn cores() -> AdmissionAnswer {
-    AdmissionAnswer::Cores(KnownCores {
+fn cores() -> AdmissionResponse {
+    AdmissionResponse::Cores(KnownCores {
         cluster: ClusterId::new(7),
         cluster_name: ClusterName::new("quorate").unwrap(),
         cores: vec![peer()],
@@ -107,8 +107,8 @@ fn cores() -> AdmissionAnswer {
     })
 }
 
-fn report() -> ControlAnswer {
-    ControlAnswer::Report(NodeReport {
+fn report() -> ControlResponse {
+    ControlResponse::Report(NodeReport {
         node: NodeId::new(1),
         name: name(),
         role: Role::Follower,
@@ -140,7 +140,7 @@ fn the_formats_stay_as_they_are() {
     check("application.v1.bin", &application().encode());
     check("cores.v1.bin", &cores().encode());
     check("admitted.v1.bin", &admitted().encode());
-    let refused = AdmissionAnswer::Refused(AdmissionRefusal::WrongProof);
+    let refused = AdmissionResponse::Refused(AdmissionRefusal::WrongProof);
     check("refused.v1.bin", &refused.encode());
     let leave = ControlRequest::Leave {
         node: NodeId::new(1),

@@ -6,12 +6,12 @@ use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
-use quorate_model::cluster::probe::Promise;
+use quorate_model::cluster::probe::BootstrapPromise;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_model::state::ClusterState;
 use quorate_transport::admission::{PeerHint, StoredCredentials};
-use quorate_transport::{Authority, AuthorityError};
+use quorate_transport::{CaError, CertificateAuthority};
 use rkyv::{Archive, Deserialize, Serialize};
 
 const IDENTITY: Format = Format::new(*b"QIDN", 1);
@@ -23,7 +23,7 @@ pub struct NodeIdentity {
     pub name: NodeName,
     /// Of the present life, or the last one.
     pub incarnation: Incarnation,
-    pub standing: Standing,
+    pub standing: MembershipState,
     /// A join that was begun and has neither succeeded nor been refused.
     pub joining: Option<PendingJoin>,
     /// The cluster knew a later life than the one that began here. This node does not start again:
@@ -32,7 +32,7 @@ pub struct NodeIdentity {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Standing {
+pub enum MembershipState {
     /// Never was in a cluster.
     Fresh,
     /// In a cluster, or about to be.
@@ -47,7 +47,7 @@ pub enum Standing {
     Waiting(Candidacy),
 }
 
-impl Standing {
+impl MembershipState {
     /// With whom else it has promised to form a cluster.
     pub(crate) fn promised_to(&self) -> Option<&NodeName> {
         let Self::Waiting(candidacy) = self else {
@@ -66,7 +66,7 @@ pub struct Candidacy {
     /// It has been in a cluster before: others may count on what it has promised then.
     pub only_joins: bool,
     /// To form one cluster and no other.
-    pub promise: Option<Promise>,
+    pub promise: Option<BootstrapPromise>,
     /// Something outside may remember the cluster that this node has promised itself to form. It holds
     /// on to that, whoever else is there: no other could be formed.
     pub has_claimed: bool,
@@ -82,14 +82,14 @@ pub struct Membership {
     pub node: NodeId,
     pub roles: Roles,
     pub election_slot: u32,
-    pub stage: Stage,
+    pub stage: MemberStage,
     pub credentials: StoredCredentials,
     /// Where the others were when this node last looked.
     pub peers: Vec<PeerHint>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Stage {
+pub enum MemberStage {
     /// It forms the cluster; the key of its authority, until the cluster has it.
     Forming(SecretKey),
     /// It was admitted and is on its way to a vote.
@@ -128,8 +128,10 @@ impl NodeIdentity {
 
     pub fn membership(&self) -> Option<&Membership> {
         match &self.standing {
-            Standing::In(membership) => Some(membership),
-            Standing::Fresh | Standing::Out { .. } | Standing::Waiting(_) => None,
+            MembershipState::In(membership) => Some(membership),
+            MembershipState::Fresh | MembershipState::Out { .. } | MembershipState::Waiting(_) => {
+                None
+            }
         }
     }
 }
@@ -149,7 +151,7 @@ impl PendingJoin {
 pub(crate) fn oldest_authority(
     cluster: ClusterId,
     state: &ClusterState,
-) -> Option<Result<Authority, AuthorityError>> {
+) -> Option<Result<CertificateAuthority, CaError>> {
     let first = state.authorities().next()?;
     Some(restore(cluster, first))
 }
@@ -158,17 +160,20 @@ pub(crate) fn authority(
     cluster: ClusterId,
     state: &ClusterState,
     serial: u32,
-) -> Option<Result<Authority, AuthorityError>> {
+) -> Option<Result<CertificateAuthority, CaError>> {
     let found = state.authorities().find(|(found, _)| *found == serial)?;
     Some(restore(cluster, found))
 }
 
 fn restore(
     cluster: ClusterId,
-    (serial, authority): (u32, &quorate_model::cluster::authority::Authority),
-) -> Result<Authority, AuthorityError> {
+    (serial, authority): (
+        u32,
+        &quorate_model::cluster::authority::CertificateAuthority,
+    ),
+) -> Result<CertificateAuthority, CaError> {
     let certificate = authority.certificate.clone();
-    Authority::restore(cluster, serial, certificate, authority.key.as_bytes())
+    CertificateAuthority::restore(cluster, serial, certificate, authority.key.as_bytes())
 }
 
 impl fmt::Debug for Membership {

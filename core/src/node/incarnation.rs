@@ -10,8 +10,8 @@ use quorate_transport::{Backoff, Refusal};
 use tokio::sync::watch;
 
 use crate::membership::admission;
-use crate::node::active_member::{GOODBYE, Life};
-use crate::node::core_node::World;
+use crate::node::active_member::{ActiveMember, GOODBYE};
+use crate::node::core_node::NodeContext;
 use crate::raft::propose::proposer::ProposeError;
 
 /// How often a node without a vote asks others whether it is still wanted.
@@ -19,7 +19,7 @@ const DOUBT_PAUSE: Duration = Duration::from_secs(3);
 
 /// How this life stands with the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Outlook {
+pub(crate) enum IncarnationStatus {
     /// The cluster does not know yet that this life has begun.
     Unannounced,
     Up,
@@ -34,14 +34,14 @@ pub(crate) enum Outlook {
     },
 }
 
-impl Life {
+impl ActiveMember {
     /// So that nobody has to wait until the lease of a node that served clients is over.
     pub(crate) async fn say_down(&self) {
         let serves = self.core.read_stale(|state| {
             let own = state.view().member(self.node);
             own.is_some_and(|own| own.roles.is_replicant())
         });
-        if serves.value && *self.outlook.borrow() == Outlook::Up {
+        if serves.value && *self.outlook.borrow() == IncarnationStatus::Up {
             let down = Command::MemberDown {
                 node: self.node,
                 incarnation: self.transport.incarnation(),
@@ -55,10 +55,10 @@ impl Life {
 /// Tells the cluster that this life has begun, again and again until it knows;
 /// then watches whether it is still wanted.
 pub(crate) async fn announce(
-    world: Arc<World>,
-    life: Arc<Life>,
+    world: Arc<NodeContext>,
+    life: Arc<ActiveMember>,
     incarnation: Incarnation,
-    outlook: watch::Sender<Outlook>,
+    outlook: watch::Sender<IncarnationStatus>,
 ) {
     let ended = tokio::select! {
         biased;
@@ -69,12 +69,12 @@ pub(crate) async fn announce(
 }
 
 /// Waits until a core says that this life is over.
-async fn judged(life: &Life) -> Outlook {
+async fn judged(life: &ActiveMember) -> IncarnationStatus {
     let mut verdict = life.transport.watch_verdict();
     let judged = verdict.wait_for(Option::is_some).await;
     let judged = judged.ok().and_then(|verdict| verdict.clone());
     match judged {
-        Some(Refusal::Removed { .. }) => Outlook::Removed,
+        Some(Refusal::Removed { .. }) => IncarnationStatus::Removed,
         Some(refusal) => outlived(refusal.to_string()),
         // The transport has ended, and this life with it.
         None => std::future::pending().await,
@@ -82,11 +82,11 @@ async fn judged(life: &Life) -> Outlook {
 }
 
 async fn announce_until_known(
-    world: &World,
-    life: &Life,
+    world: &NodeContext,
+    life: &ActiveMember,
     incarnation: Incarnation,
-    outlook: &watch::Sender<Outlook>,
-) -> Outlook {
+    outlook: &watch::Sender<IncarnationStatus>,
+) -> IncarnationStatus {
     let mut changed = life.roster.watch();
     let mut backoff = Backoff::default();
     loop {
@@ -96,7 +96,7 @@ async fn announce_until_known(
             Err(None) => backoff.wait().await,
         }
     }
-    outlook.send_replace(Outlook::Up);
+    outlook.send_replace(IncarnationStatus::Up);
     loop {
         let node = life.node;
         let (is_entombed, is_down) = life
@@ -108,10 +108,10 @@ async fn announce_until_known(
             })
             .value;
         if is_entombed {
-            return Outlook::Removed;
+            return IncarnationStatus::Removed;
         }
         if is_down {
-            return Outlook::Lapsed;
+            return IncarnationStatus::Lapsed;
         }
         tokio::select! {
             biased;
@@ -127,7 +127,7 @@ async fn announce_until_known(
 /// A node without a vote calls nobody. Its removal is an entry that only the
 /// leader of that moment may have sent it; any core tells it when it calls, by
 /// refusing it, see [`judged`].
-async fn ask_around(life: &Life) {
+async fn ask_around(life: &ActiveMember) {
     let node = life.node;
     if life.core.metrics().voters.contains(&node) {
         return;
@@ -139,10 +139,10 @@ async fn ask_around(life: &Life) {
 }
 
 async fn propose_up(
-    world: &World,
-    life: &Life,
+    world: &NodeContext,
+    life: &ActiveMember,
     incarnation: Incarnation,
-) -> Result<(), Option<Outlook>> {
+) -> Result<(), Option<IncarnationStatus>> {
     let command = Command::MemberUp {
         incarnation,
         addresses: world.settings.advertise.clone(),
@@ -160,9 +160,11 @@ async fn propose_up(
             Ok(_) => Ok(()),
         },
         Err(ProposeError::Rejected(RequestRejection::Entombed { .. })) => {
-            Err(Some(Outlook::Removed))
+            Err(Some(IncarnationStatus::Removed))
         }
-        Err(ProposeError::Rejected(RequestRejection::Down { .. })) => Err(Some(Outlook::Lapsed)),
+        Err(ProposeError::Rejected(RequestRejection::Down { .. })) => {
+            Err(Some(IncarnationStatus::Lapsed))
+        }
         Err(ProposeError::Rejected(rejection @ RequestRejection::OldIncarnation { .. })) => {
             Err(Some(outlived(rejection.to_string())))
         }
@@ -171,6 +173,6 @@ async fn propose_up(
     }
 }
 
-fn outlived(detail: String) -> Outlook {
-    Outlook::Outlived { detail }
+fn outlived(detail: String) -> IncarnationStatus {
+    IncarnationStatus::Outlived { detail }
 }

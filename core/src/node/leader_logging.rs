@@ -7,7 +7,7 @@ use quorate_model::ids::NodeId;
 use tokio::time::Instant;
 
 use crate::membership::names::name_or_id;
-use crate::node::active_member::Life;
+use crate::node::active_member::ActiveMember;
 
 const LOOK: Duration = Duration::from_millis(500);
 /// An election takes less.
@@ -41,7 +41,7 @@ impl Lead {
     }
 }
 
-pub(crate) async fn tell(life: Arc<Life>) {
+pub(crate) async fn tell(life: Arc<ActiveMember>) {
     let mut lead = Lead::default();
     loop {
         let metrics = life.core.metrics();

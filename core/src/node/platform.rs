@@ -11,7 +11,7 @@ use quorate_raft_store::{Engine, StoreError};
 use crate::node::identity::NodeIdentity;
 use crate::raft::io_mode::IoMode;
 
-pub trait Surroundings: Send + Sync + 'static {
+pub trait Platform: Send + Sync + 'static {
     /// None at the first start.
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError>;
 

@@ -11,18 +11,18 @@ use quorate_model::ids::NodeId;
 use quorate_raft_store::{Engine, StoreError};
 
 use crate::membership::admission::peers;
-use crate::node::active_member::Life;
-use crate::node::core_node::{Inner, World};
+use crate::node::active_member::ActiveMember;
+use crate::node::core_node::{Inner, NodeContext};
 use crate::node::error::NodeError;
-use crate::node::identity::{NodeIdentity, Standing};
-use crate::node::platform::{DiskError, Surroundings};
+use crate::node::identity::{MembershipState, NodeIdentity};
+use crate::node::platform::{DiskError, Platform};
 use crate::raft::io_mode::IoMode;
 
-impl World {
+impl NodeContext {
     /// Does what waits for the disk, on a thread where there are threads.
     async fn on_disk<T: Send + 'static, E: From<DiskError> + Send + 'static>(
         &self,
-        work: impl FnOnce(&dyn Surroundings) -> Result<T, E> + Send + 'static,
+        work: impl FnOnce(&dyn Platform) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
         let surroundings = Arc::clone(&self.surroundings);
         match surroundings.io_mode() {
@@ -102,7 +102,7 @@ impl Inner {
         let inner = Arc::clone(self);
         let written = crate::spawn(async move {
             let saved = next.clone();
-            let save = move |surroundings: &dyn Surroundings| surroundings.save_identity(&saved);
+            let save = move |surroundings: &dyn Platform| surroundings.save_identity(&saved);
             let result = inner.world.on_disk(save).await;
             if result.is_ok() {
                 inner
@@ -125,9 +125,9 @@ impl Inner {
 
     pub(crate) async fn step_out(self: &Arc<Self>) -> Result<(), DiskError> {
         self.change(|identity| {
-            if let Standing::In(membership) = &identity.standing {
+            if let MembershipState::In(membership) = &identity.standing {
                 let cluster = membership.cluster_name.clone();
-                identity.standing = Standing::Out {
+                identity.standing = MembershipState::Out {
                     cluster,
                     claims: None,
                 };
@@ -137,7 +137,7 @@ impl Inner {
     }
 
     /// Writes down where the other cores are, for the next start.
-    pub(crate) async fn keep_hints(self: Arc<Self>, life: Arc<Life>) {
+    pub(crate) async fn keep_hints(self: Arc<Self>, life: Arc<ActiveMember>) {
         let mut changed = life.roster.watch();
         loop {
             let node = life.node;
@@ -149,7 +149,7 @@ impl Inner {
             });
             if let Some(others) = others.value {
                 let kept = self.change(|identity| {
-                    if let Standing::In(membership) = &mut identity.standing
+                    if let MembershipState::In(membership) = &mut identity.standing
                         && membership.node == node
                     {
                         membership.peers = others;

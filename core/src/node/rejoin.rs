@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::node::core_node::Inner;
 use crate::node::error::NodeError;
-use crate::node::incarnation::Outlook;
+use crate::node::incarnation::IncarnationStatus;
 
 impl Inner {
     pub(crate) async fn revive(self: Arc<Self>) {
@@ -31,7 +31,7 @@ impl Inner {
     async fn begin_anew(self: &Arc<Self>) {
         let _changing = self.changing.lock().await;
         let life = self.life();
-        let is_over = life.is_some_and(|life| *life.outlook.borrow() == Outlook::Lapsed);
+        let is_over = life.is_some_and(|life| *life.outlook.borrow() == IncarnationStatus::Lapsed);
         if !is_over || *self.is_stopping.borrow() {
             return;
         }

@@ -11,7 +11,7 @@ use quorate_transport::Link;
 use tokio::sync::watch;
 
 use crate::config::CoreConfig;
-use crate::raft::election::restored_leader::InheritedLead;
+use crate::raft::election::restored_leader::RestoredLeadership;
 use crate::raft::peer::{Peer, PeerError};
 use crate::raft::types::{Raft, ServerMetrics, leader_of};
 use crate::raft::wire::message::{PeerResponse, Refusal};
@@ -19,7 +19,7 @@ use crate::raft::wire::message::{PeerResponse, Refusal};
 pub(crate) struct Group {
     pub(crate) config: CoreConfig,
     pub(crate) raft: Raft,
-    pub(crate) inherited: InheritedLead,
+    pub(crate) inherited: RestoredLeadership,
     link: Arc<dyn Link>,
     stop: watch::Sender<bool>,
 }
@@ -54,7 +54,7 @@ impl Group {
     pub(crate) fn new(
         config: CoreConfig,
         raft: Raft,
-        inherited: InheritedLead,
+        inherited: RestoredLeadership,
         link: Arc<dyn Link>,
     ) -> Self {
         Self {

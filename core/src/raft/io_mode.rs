@@ -10,7 +10,7 @@ use crate::config::CoreConfig;
 use crate::raft::types::TypeConfig;
 
 /// Called before each sync of the simulated disk.
-pub type Pace = Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>;
+pub type SyncHook = Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>;
 
 /// Where the store's I/O worker runs.
 pub enum IoMode {
@@ -18,7 +18,7 @@ pub enum IoMode {
     Thread,
     /// As a task that awaits the given future between write and sync: for the
     /// simulator, which has no threads.
-    Paced(Pace),
+    Paced(SyncHook),
 }
 
 /// The running worker.

@@ -16,8 +16,8 @@ use openraft::{EmptyNode, RaftNetwork, RaftNetworkFactory, Snapshot};
 use quorate_model::ids::NodeId;
 use quorate_transport::Link;
 
-use crate::raft::election::check_quorum::Silence;
-use crate::raft::election::higher_vote::{LaterVotes, Outvoted};
+use crate::raft::election::check_quorum::QuorumGate;
+use crate::raft::election::higher_vote::{HigherVoteSeen, HigherVotes};
 use crate::raft::peer::{Peer, PeerError};
 use crate::raft::snapshot::sender;
 use crate::raft::types::{LogId, TypeConfig, Vote};
@@ -37,8 +37,8 @@ pub(crate) struct PeerNetworks {
     pub(crate) message_limit: usize,
     pub(crate) append_bytes: usize,
     pub(crate) backoff: Duration,
-    pub(crate) later_votes: LaterVotes,
-    pub(crate) silence: Silence,
+    pub(crate) later_votes: HigherVotes,
+    pub(crate) silence: QuorumGate,
 }
 
 /// openraft's calls to one core.
@@ -52,8 +52,8 @@ pub(crate) struct PeerNetwork {
     peer: Peer,
     append_bytes: usize,
     backoff: Duration,
-    later_votes: LaterVotes,
-    silence: Silence,
+    later_votes: HigherVotes,
+    silence: QuorumGate,
     large: Mutex<Option<LargeAppend>>,
 }
 
@@ -160,7 +160,7 @@ impl PeerNetwork {
         Ok((response?, answered))
     }
 
-    fn outvoted(&self, vote: Vote) -> Outvoted {
+    fn outvoted(&self, vote: Vote) -> HigherVoteSeen {
         self.later_votes.offer(self.peer.node, vote)
     }
 

@@ -17,8 +17,8 @@ use quorate_raft_store::{MemoryEngine, SnapshotFile};
 use quorate_transport::{Link, LinkError};
 
 use super::{PeerNetwork, PeerNetworks};
-use crate::raft::election::check_quorum::Silence;
-use crate::raft::election::higher_vote::LaterVotes;
+use crate::raft::election::check_quorum::QuorumGate;
+use crate::raft::election::higher_vote::HigherVotes;
 use crate::raft::io_mode::IoMode;
 use crate::raft::types::{SnapshotMeta, TypeConfig, Vote};
 use crate::raft::wire::message::PeerResponse;
@@ -60,8 +60,8 @@ async fn network(link: Arc<Parrot>) -> PeerNetwork {
         message_limit: 1 << 20,
         append_bytes: 1 << 20,
         backoff: Duration::from_millis(1),
-        later_votes: LaterVotes::default(),
-        silence: Silence::default(),
+        later_votes: HigherVotes::default(),
+        silence: QuorumGate::default(),
     };
     networks.new_client(TWO.get(), &EmptyNode::new()).await
 }

@@ -22,25 +22,25 @@ use tokio::sync::{Mutex, mpsc, watch};
 use crate::config::CoreConfig;
 use crate::metrics;
 use crate::metrics::{CoreMetrics, ProposalMetrics, StoreMetrics};
-use crate::raft::election::campaign::{Rivals, Yielding};
-use crate::raft::election::check_quorum::Silence;
-use crate::raft::election::higher_vote::LaterVotes;
+use crate::raft::election::campaign::{CampaignTrigger, YieldGuard};
+use crate::raft::election::check_quorum::QuorumGate;
+use crate::raft::election::higher_vote::HigherVotes;
 use crate::raft::election::leader_transfer;
-use crate::raft::election::restored_leader::InheritedLead;
+use crate::raft::election::restored_leader::RestoredLeadership;
 use crate::raft::group::Group;
 use crate::raft::io_mode::{IoHandle, IoMode};
 use crate::raft::membership;
 use crate::raft::network::PeerNetworks;
-use crate::raft::propose::batch_cache::OwnBatches;
+use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::propose::entry_writer::{EntryCounters, EntryWriter};
-use crate::raft::propose::leader_queue::Intake;
+use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::propose::proposer::{ProposeError, Proposer, ProposerCounters};
 use crate::raft::propose::queue::ProposalQueue;
 use crate::raft::propose::{proposer, relay};
 use crate::raft::read::reader;
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::server::PeerServer;
-use crate::raft::snapshot::receiver::MakeCheck;
+use crate::raft::snapshot::receiver::ValidatorFactory;
 use crate::raft::supervisor::{CoreFailure, Supervisor};
 use crate::raft::types::{Outcomes, Raft, TypeConfig};
 use crate::raft::wire::message::Refusal;
@@ -58,9 +58,9 @@ struct Parts {
     server: PeerServer,
     /// Readers that wait for this node as the leader.
     leading: ReadRounds,
-    rivals: Arc<Rivals>,
+    rivals: Arc<CampaignTrigger>,
     queue: Arc<ProposalQueue>,
-    intake: Arc<Intake>,
+    intake: Arc<LeaderQueue>,
     proposer: Arc<ProposerCounters>,
     entries: Arc<EntryCounters>,
     time: Arc<EntryTime>,
@@ -78,32 +78,32 @@ struct Owned {
 }
 
 /// What the log is applied to, and what else depends on that.
-pub(crate) struct Subject<M> {
+pub(crate) struct ReplicaState<M> {
     pub(crate) machine: Arc<RwLock<M>>,
     /// Where the machine looks before it decodes an entry.
-    pub(crate) own_batches: Arc<OwnBatches>,
+    pub(crate) own_batches: Arc<BatchCache>,
     /// Counts the applied entries: the last revision and one.
     pub(crate) applied: watch::Receiver<u64>,
     /// The latest time that any entry carried.
     pub(crate) time: Box<dyn Fn() -> Timestamp + Send + Sync>,
     /// Looks at what another node sends as a snapshot.
-    pub(crate) check: MakeCheck,
+    pub(crate) check: ValidatorFactory,
 }
 
 /// A replica whose tasks are still being gathered.
-pub(crate) struct Opening {
+pub(crate) struct ReplicaBuilder {
     parts: Parts,
     log: LogReader<TypeConfig>,
     supervisor: Supervisor,
     io: IoHandle,
 }
 
-impl Opening {
+impl ReplicaBuilder {
     /// Opens the store in `engine`, restores the machine and joins the group that the store
     /// knows of, if any.
     pub(crate) async fn open<M: Machine<Reply = Outcomes>>(
         config: CoreConfig,
-        subject: Subject<M>,
+        subject: ReplicaState<M>,
         engine: Arc<dyn Engine>,
         io: IoMode,
         link: Arc<dyn Link>,
@@ -117,8 +117,8 @@ impl Opening {
             quorate_raft_store::open(engine, subject.machine, store_config)?;
         let (health, meter, reader) = (log.health(), log.meter(), log.reader());
         let io = io.run(worker)?;
-        let later_votes = LaterVotes::default();
-        let silence = Silence::default();
+        let later_votes = HigherVotes::default();
+        let silence = QuorumGate::default();
         let networks = PeerNetworks {
             link: Arc::clone(&link),
             message_limit: config.limits.message_bytes,
@@ -128,7 +128,7 @@ impl Opening {
             silence: silence.clone(),
         };
         let id = config.node.get();
-        let inherited = InheritedLead::find(id, &mut log).await;
+        let inherited = RestoredLeadership::find(id, &mut log).await;
         let inherited = inherited.map_err(|error| StartError::Raft(error.to_string()))?;
         let raft = Raft::new(id, Arc::new(raft_config), networks, log, states).await;
         let raft = raft.map_err(|error| match health.error() {
@@ -196,7 +196,7 @@ impl Opening {
     }
 }
 
-type Batches = (Arc<OwnBatches>, MakeCheck);
+type Batches = (Arc<BatchCache>, ValidatorFactory);
 type Store = (Arc<EntryTime>, StoreMeter, watch::Receiver<u64>);
 
 fn assemble(
@@ -208,7 +208,11 @@ fn assemble(
     let limits = group.config.limits.clone();
     let queue = Arc::new(ProposalQueue::new(limits.clone()));
     let leadership = group.raft.server_metrics();
-    let intake = Arc::new(Intake::new(limits.clone(), group.node().get(), leadership));
+    let intake = Arc::new(LeaderQueue::new(
+        limits.clone(),
+        group.node().get(),
+        leadership,
+    ));
     let (proposer, entries) = <(Arc<ProposerCounters>, Arc<EntryCounters>)>::default();
     let (leading, rounds) = ReadRounds::new(limits.waiting_reads);
     let writer = EntryWriter::new(
@@ -226,7 +230,7 @@ fn assemble(
     );
     supervisor.spawn("entry writer", writer.run());
     supervisor.spawn("proposer", own.run());
-    let rivals = Arc::new(Rivals::new());
+    let rivals = Arc::new(CampaignTrigger::new());
     let standing = Arc::clone(&rivals).run(Arc::clone(&group));
     supervisor.spawn("rivals", standing);
     let (takeover, asked) = mpsc::channel(1);
@@ -342,7 +346,7 @@ impl Replica {
     }
 
     /// While the answer lives, this core does not take back what it hands over.
-    pub(crate) fn yield_lead(&self) -> Yielding {
+    pub(crate) fn yield_lead(&self) -> YieldGuard {
         self.parts.rivals.yield_lead()
     }
 

@@ -10,11 +10,11 @@ use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
 use tokio::sync::{Mutex, mpsc};
 
-use crate::raft::election::campaign::Rivals;
+use crate::raft::election::campaign::CampaignTrigger;
 use crate::raft::group::Group;
-use crate::raft::propose::leader_queue::{Intake, MAX_REQUEST_BYTES};
+use crate::raft::propose::leader_queue::{LeaderQueue, MAX_REQUEST_BYTES};
 use crate::raft::read::rounds::ReadRounds;
-use crate::raft::snapshot::receiver::{MakeCheck, SnapshotReceiver};
+use crate::raft::snapshot::receiver::{SnapshotReceiver, ValidatorFactory};
 use crate::raft::types::{LogId, TypeConfig, Vote};
 use crate::raft::wire::check;
 use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, Refusal, SnapshotBegin};
@@ -22,10 +22,10 @@ use crate::raft::wire::raft::{WireLogId, WireVote};
 
 pub(crate) struct PeerServer {
     group: Arc<Group>,
-    intake: Arc<Intake>,
+    intake: Arc<LeaderQueue>,
     /// Readers that wait for this node as the leader.
     leading: ReadRounds,
-    rivals: Arc<Rivals>,
+    rivals: Arc<CampaignTrigger>,
     takeover: mpsc::Sender<NodeId>,
     receiver: Arc<Mutex<SnapshotReceiver>>,
 }
@@ -33,10 +33,10 @@ pub(crate) struct PeerServer {
 impl PeerServer {
     pub(crate) fn new(
         group: Arc<Group>,
-        intake: Arc<Intake>,
+        intake: Arc<LeaderQueue>,
         leading: ReadRounds,
-        rivals: Arc<Rivals>,
-        (takeover, check): (mpsc::Sender<NodeId>, MakeCheck),
+        rivals: Arc<CampaignTrigger>,
+        (takeover, check): (mpsc::Sender<NodeId>, ValidatorFactory),
     ) -> Self {
         let limit = group.config.limits.snapshot_bytes;
         Self {

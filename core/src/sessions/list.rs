@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use quorate_model::ids::Revision;
 use quorate_model::protocol::control::{
-    ControlRefusal, SessionReport, SessionReports, WaitingMessages,
+    ControlRefusal, SessionBacklog, SessionReport, SessionReports,
 };
 use quorate_model::session::client_id::ClientId;
-use quorate_model::state::KeptSessions;
+use quorate_model::state::SessionsSnapshot;
 use tokio::time::Instant;
 
-use crate::api::control::{Control, MOST_CLIENTS, undecided};
-use crate::message_log::{Shard, Wanted};
+use crate::api::control::{ControlService, MOST_CLIENTS, undecided};
+use crate::message_log::{FilterSet, Shard};
 
 /// Of one session.
 const MOST_FILTERS: usize = 1_000;
@@ -24,14 +24,14 @@ const CANDIDATES: usize = 1_000;
 /// What was changed a moment ago is to be seen. Without a leader, what this core knows will do.
 const CONFIRM: Duration = Duration::from_millis(500);
 
-pub(crate) enum Listed {
+pub(crate) enum ListedSession {
     From(String),
     Neediest,
 }
 
 pub(crate) async fn list(
-    control: &Control,
-    listed: Listed,
+    control: &ControlService,
+    listed: ListedSession,
     limit: u32,
 ) -> Result<SessionReports, ControlRefusal> {
     let limit = limit.min(MOST_CLIENTS) as usize;
@@ -40,13 +40,13 @@ pub(crate) async fn list(
     let _ = control.core.read_within(CONFIRM, |_| ()).await;
     let kept = control.core.read_stale(|state| state.kept_sessions());
     let (sessions, known) = (kept.value, kept.revision);
-    let is_by_need = matches!(listed, Listed::Neediest);
+    let is_by_need = matches!(listed, ListedSession::Neediest);
     // There may be a million of them.
     let found = tokio::task::spawn_blocking(move || {
         let clients = match listed {
             // No client has the id that is empty.
-            Listed::From(from) => sessions.clients_from(ClientId::new(from).ok(), limit),
-            Listed::Neediest => sessions.neediest(&held, limit.max(CANDIDATES)),
+            ListedSession::From(from) => sessions.clients_from(ClientId::new(from).ok(), limit),
+            ListedSession::Neediest => sessions.neediest(&held, limit.max(CANDIDATES)),
         };
         let most_filters = if limit == 1 && !is_by_need {
             MOST_FILTERS
@@ -89,11 +89,11 @@ pub(crate) async fn list(
 /// What the log has for a client. Nobody knows if it cannot be read.
 async fn count(
     shards: &[Shard],
-    sessions: &KeptSessions,
+    sessions: &SessionsSnapshot,
     client: &ClientId,
     (known, until): (Revision, Instant),
-) -> Option<WaitingMessages> {
-    let mut sum = WaitingMessages {
+) -> Option<SessionBacklog> {
+    let mut sum = SessionBacklog {
         messages: 0,
         bytes: 0,
         is_all: true,
@@ -101,7 +101,7 @@ async fn count(
     let Some(need) = sessions.need_of(client, shards.len()) else {
         return client.to_group().is_none().then_some(sum);
     };
-    let mut wanted = Wanted::since(&need.filters);
+    let mut wanted = FilterSet::since(&need.filters);
     for (shard, next) in shards.iter().zip(need.next) {
         let (held, bounds) = (shard.held(), (MOST_COUNTED, until));
         let counted = shard.count(next.max(held.start), known, &mut wanted, bounds);

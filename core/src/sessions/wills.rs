@@ -8,7 +8,7 @@ use quorate_model::ids::NodeId;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 
-use crate::api::control::Control;
+use crate::api::control::ControlService;
 use crate::metrics::Role;
 
 const LOOK: Duration = Duration::from_millis(500);
@@ -18,7 +18,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Tells one node after the other of what is due, so that the work is spread. Who does not
 /// act on it in time is passed over.
-pub(crate) async fn offer(control: Arc<Control>) {
+pub(crate) async fn offer(control: Arc<ControlService>) {
     let mut turn = 0;
     loop {
         tokio::time::sleep(LOOK).await;
@@ -50,7 +50,7 @@ pub(crate) async fn offer(control: Arc<Control>) {
     }
 }
 
-fn has_ended_sessions(control: &Control) -> bool {
+fn has_ended_sessions(control: &ControlService) -> bool {
     let now = control.core.entry_time();
     let leads = control.core.metrics().role == Role::Leader;
     leads
@@ -61,7 +61,7 @@ fn has_ended_sessions(control: &Control) -> bool {
 }
 
 /// Who is to publish wills now; none if there is nothing to publish, or nobody to do it.
-fn next_heir(control: &Control, turn: usize) -> Option<NodeId> {
+fn next_heir(control: &ControlService, turn: usize) -> Option<NodeId> {
     if control.core.metrics().role != Role::Leader {
         return None;
     }

@@ -9,19 +9,19 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use quorate_model::ids::{NodeId, Timestamp};
-use quorate_model::protocol::control::{ControlAnswer, ControlRequest};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_transport::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::api::control::{Control, REPORT_TIMEOUT, ask};
+use crate::api::control::{ControlService, REPORT_TIMEOUT, ask};
 use crate::config::millis;
 use crate::state::clock::WallClock;
 
 /// How far a clock is off by then that was right the last time is not worth a word.
 const ASK_EVERY: Duration = Duration::from_secs(5);
 
-pub(crate) struct CommonTime {
+pub(crate) struct ClusterTime {
     /// What they said, and when. From then on it goes by this machine's monotonic clock.
     agreed: watch::Sender<Option<Heard>>,
 }
@@ -29,7 +29,7 @@ pub(crate) struct CommonTime {
 /// What a clock has said, and when.
 type Heard = (Instant, Timestamp);
 
-impl CommonTime {
+impl ClusterTime {
     /// Who forms a cluster sets its time until others can be asked. In one that has some, nothing is
     /// decided before that.
     pub(crate) fn new(first: Option<Timestamp>) -> Self {
@@ -39,7 +39,7 @@ impl CommonTime {
     }
 
     /// Asks the other voters again and again.
-    pub(crate) async fn follow(self: Arc<Self>, control: Arc<Control>) {
+    pub(crate) async fn follow(self: Arc<Self>, control: Arc<ControlService>) {
         let mut backoff = Backoff::default();
         loop {
             let voters = control.core.metrics().voters;
@@ -60,7 +60,7 @@ impl CommonTime {
     }
 }
 
-impl WallClock for CommonTime {
+impl WallClock for ClusterTime {
     fn now(&self) -> Timestamp {
         let agreed = *self.agreed.borrow();
         // A clock that says nothing is one that is behind: the state's time goes on all the same.
@@ -81,10 +81,10 @@ fn at(now: Instant, (since, time): Heard) -> Timestamp {
     time.plus_millis(millis(now.saturating_duration_since(since)))
 }
 
-async fn ask_time(control: &Control, node: NodeId) -> Option<Heard> {
+async fn ask_time(control: &ControlService, node: NodeId) -> Option<Heard> {
     let transport = control.transport.get()?;
     match ask(transport, node, &ControlRequest::Time, REPORT_TIMEOUT).await {
-        Ok(ControlAnswer::Time(time)) => Some((Instant::now(), time)),
+        Ok(ControlResponse::Time(time)) => Some((Instant::now(), time)),
         _ => None,
     }
 }

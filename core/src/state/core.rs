@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Timestamp};
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::{Command, Request};
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::config::CoreConfig;
 use crate::metrics::CoreMetrics;
 use crate::raft::compaction::Compactor;
-use crate::raft::election::campaign::Yielding;
+use crate::raft::election::campaign::YieldGuard;
 use crate::raft::io_mode::IoMode;
 use crate::raft::membership;
 use crate::raft::membership::{FormError, MembershipError};
@@ -27,7 +27,7 @@ use crate::raft::propose::proposer::{Committed, CommittedMany, ProposeError};
 use crate::raft::read::reader;
 use crate::raft::read::reader::{Read, ReadError, Reader, Stale};
 use crate::raft::read::rounds::ReadRounds;
-use crate::raft::replica::{Opening, Replica, Subject};
+use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState};
 use crate::raft::snapshot::receiver::check_cluster;
 use crate::raft::supervisor::CoreFailure;
 use crate::state::clock::WallClock;
@@ -69,14 +69,14 @@ impl Core {
         let (own_batches, applied) = (machine.own_batches(), machine.watch_applied());
         let machine = Arc::new(RwLock::new(machine));
         let timed = Arc::clone(&machine);
-        let subject = Subject {
+        let subject = ReplicaState {
             machine: Arc::clone(&machine),
             own_batches,
             applied: applied.clone(),
             time: Box::new(move || machine::read(&timed).state().time()),
             check: check_cluster,
         };
-        let mut opening = Opening::open(config, subject, engine, io, link, clock).await?;
+        let mut opening = ReplicaBuilder::open(config, subject, engine, io, link, clock).await?;
         let group = Arc::clone(opening.group());
         let compactor = Compactor::new(Arc::clone(&group), opening.meter(), applied);
         opening.spawn("compaction", compactor.run());
@@ -186,7 +186,7 @@ impl Core {
     }
 
     /// The bug that this node runs with.
-    pub(crate) fn planted(&self) -> Planted {
+    pub(crate) fn planted(&self) -> ActiveMutant {
         self.config().planted
     }
 
@@ -226,7 +226,7 @@ impl Core {
     }
 
     /// While the answer lives, this core does not take back what it hands over.
-    pub(crate) fn yield_lead(&self) -> Yielding {
+    pub(crate) fn yield_lead(&self) -> YieldGuard {
         self.replica.yield_lead()
     }
 

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::wire;
 use quorate_model::state::reply::Applied;
-use quorate_model::state::{ClusterState, StateImage};
-use quorate_raft_store::{Capture, Image, Machine, MachineError};
+use quorate_model::state::{ClusterState, StateSnapshot};
+use quorate_raft_store::{Capture, Machine, MachineError, SnapshotEncoder};
 use tokio::sync::watch;
 
 use crate::config::CoreConfig;
-use crate::raft::propose::batch_cache::OwnBatches;
+use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 use crate::state::observer::ApplyObserver;
 
@@ -22,7 +22,7 @@ use crate::state::observer::ApplyObserver;
 pub(crate) struct ClusterMachine {
     state: ClusterState,
     observer: Arc<dyn ApplyObserver>,
-    own_batches: Arc<OwnBatches>,
+    own_batches: Arc<BatchCache>,
     /// The number of entries that are applied: the last index and one.
     applied: watch::Sender<u64>,
 }
@@ -30,7 +30,7 @@ pub(crate) struct ClusterMachine {
 /// The machine as readers and the store share it.
 pub(crate) type SharedMachine = Arc<RwLock<ClusterMachine>>;
 
-struct ClusterImage(StateImage);
+struct ClusterImage(StateSnapshot);
 
 impl ClusterMachine {
     pub(crate) fn new(config: &CoreConfig, observer: Arc<dyn ApplyObserver>) -> Self {
@@ -42,7 +42,7 @@ impl ClusterMachine {
         Self {
             state,
             observer,
-            own_batches: Arc::new(OwnBatches::new(config.limits.entries_in_flight)),
+            own_batches: Arc::new(BatchCache::new(config.limits.entries_in_flight)),
             applied: watch::Sender::new(0),
         }
     }
@@ -52,7 +52,7 @@ impl ClusterMachine {
     }
 
     /// Where the machine looks before it decodes an entry.
-    pub(crate) fn own_batches(&self) -> Arc<OwnBatches> {
+    pub(crate) fn own_batches(&self) -> Arc<BatchCache> {
         Arc::clone(&self.own_batches)
     }
 
@@ -136,7 +136,7 @@ impl Machine for ClusterMachine {
     }
 }
 
-impl Image for ClusterImage {
+impl SnapshotEncoder for ClusterImage {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.next_chunk()
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use quorate_core::MemoryNetwork;
 use quorate_faults::files::wait_until_unlocked;
 use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
-use quorate_model::retained::{Message, QoS, RetainedBound};
+use quorate_model::retained::{Message, QoS, RetainedQuota};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
@@ -227,7 +227,7 @@ async fn large_entries_are_carried_in_pieces() {
             properties: Vec::new(),
             expires: None,
         },
-        within: RetainedBound::NONE,
+        within: RetainedQuota::NONE,
     };
     let largest = MAX_RETAINED_PAYLOAD_BYTES;
     let committed = cores[2].propose(retain(0, largest)).await.unwrap();

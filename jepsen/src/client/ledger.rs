@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_checkers::history::{Answer, Event, Receipt};
+use quorate_checkers::history::{Event, Receipt, Response};
 use rumqttc::v5::mqttbytes::v5::{
     Packet, PubAckReason, PubRecReason, Publish, SubscribeReasonCode, UnsubAckReason,
 };
@@ -108,7 +108,9 @@ impl Ledger {
     /// The oldest one of those that were asked is on its way, with that packet id.
     pub(super) fn sent(&mut self, id: u16) {
         match self.asked.pop_front() {
-            Some(Asked::Publish { operation, qos: 0 }) => self.recorder.ok(operation, Answer::Done),
+            Some(Asked::Publish { operation, qos: 0 }) => {
+                self.recorder.ok(operation, Response::Done)
+            }
             Some(asked) => {
                 self.flying.insert(id, asked);
             }
@@ -183,7 +185,7 @@ impl Ledger {
                 | Asked::Subscribe { operation }
                 | Asked::Unsubscribe { operation },
             ) => match is_granted {
-                true => self.recorder.ok(operation, Answer::Done),
+                true => self.recorder.ok(operation, Response::Done),
                 // The node may have lost its patience, and others may do it yet.
                 false => self.recorder.info(operation, format!("{reason:?}")),
             },
@@ -209,9 +211,9 @@ impl Ledger {
         }));
         let read = self.reads.remove(&topic)?;
         match publish.retain {
-            true => self.recorder.ok(read, Answer::Retained { message: id }),
+            true => self.recorder.ok(read, Response::Retained { message: id }),
             // It was published just now; whether it is retained yet, nobody says.
-            false => self.recorder.ok(read, Answer::Done),
+            false => self.recorder.ok(read, Response::Done),
         }
         Some(topic)
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_checkers::history::{Action, Answer, Message};
+use quorate_checkers::history::{Action, Message, Response};
 use rumqttc::v5::AsyncClient;
 use rumqttc::v5::mqttbytes::QoS;
 use tokio::sync::{mpsc, watch};
@@ -241,7 +241,7 @@ impl Link {
                 connection: self.connection,
             };
             let operation = ledger.recorder.invoke(action);
-            ledger.recorder.ok(operation, Answer::Done);
+            ledger.recorder.ok(operation, Response::Done);
             match &self.way {
                 Way::Raw(requests) => requests.try_send(raw::Request::Part).is_ok(),
                 Way::Library(requests) => requests.try_disconnect().is_ok(),
@@ -264,7 +264,7 @@ impl Link {
                 connection: self.connection,
             };
             let operation = ledger.recorder.invoke(action);
-            ledger.recorder.ok(operation, Answer::Done);
+            ledger.recorder.ok(operation, Response::Done);
         }
         self.driver.abort();
         ledger.end("the client has broken off");

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorate_checkers::history::{Answer, Event, Message};
+use quorate_checkers::history::{Event, Message, Response};
 use rumqttc::v5::mqttbytes::v5::{
     Connect, ConnectProperties, ConnectReturnCode, Disconnect, DisconnectReasonCode, Filter,
     LastWill, Packet, PingReq, PubAck, PubAckReason, PubComp, PubRec, PubRecReason, PubRel,
@@ -49,7 +49,7 @@ pub(super) struct Entering {
 impl Entering {
     pub(super) fn enter(&mut self, session_present: bool) {
         let ledger = locked(&self.ledger);
-        let answer = Answer::Entered { session_present };
+        let answer = Response::Entered { session_present };
         ledger.recorder.ok(self.operation, answer);
         self.standing.send_replace(Standing::In { session_present });
     }
@@ -344,7 +344,7 @@ impl Talk {
                 let operation = open.operation;
                 let ledger = locked(&self.entering.ledger);
                 if !was_taken {
-                    ledger.recorder.ok(operation, Answer::Done);
+                    ledger.recorder.ok(operation, Response::Done);
                 }
                 return Ok(());
             }
@@ -375,7 +375,7 @@ impl Talk {
     ) -> io::Result<()> {
         let ledger = locked(&self.entering.ledger);
         match open {
-            Some(open) if is_taken => ledger.recorder.ok(open.operation, Answer::Done),
+            Some(open) if is_taken => ledger.recorder.ok(open.operation, Response::Done),
             Some(open) => ledger.recorder.info(open.operation, format!("{packet:?}")),
             None => {}
         }

@@ -1,6 +1,6 @@
 //! Whom a fault strikes, and how badly: what it may excuse. Pure.
 
-use quorate_checkers::history::Harm;
+use quorate_checkers::history::FaultEffect;
 
 use super::{DiskTrouble, Kind};
 
@@ -11,23 +11,23 @@ pub(super) struct Ranks {
 }
 
 /// `nodes` are the fault's targets.
-pub(super) fn of(kind: &Kind, nodes: &[usize], ranks: &Ranks) -> (Vec<usize>, Harm) {
+pub(super) fn of(kind: &Kind, nodes: &[usize], ranks: &Ranks) -> (Vec<usize>, FaultEffect) {
     let (struck, harm) = match kind {
-        Kind::Partition(_) => (smaller_side(nodes, ranks), Harm::Silence),
-        Kind::Deaf(_) | Kind::Mute(_) | Kind::Pause(_) => (nodes.to_vec(), Harm::Silence),
-        Kind::Kill(_) | Kind::Restart(_) | Kind::Replace(_) => (nodes.to_vec(), Harm::Death),
+        Kind::Partition(_) => (smaller_side(nodes, ranks), FaultEffect::Silence),
+        Kind::Deaf(_) | Kind::Mute(_) | Kind::Pause(_) => (nodes.to_vec(), FaultEffect::Silence),
+        Kind::Kill(_) | Kind::Restart(_) | Kind::Replace(_) => (nodes.to_vec(), FaultEffect::Death),
         Kind::Disk { trouble, .. } => match trouble {
-            DiskTrouble::Slow { .. } => (ranks.all.clone(), Harm::Delay),
-            _ => (nodes.to_vec(), Harm::Death),
+            DiskTrouble::Slow { .. } => (ranks.all.clone(), FaultEffect::Delay),
+            _ => (nodes.to_vec(), FaultEffect::Death),
         },
-        Kind::Bridge { .. } | Kind::Packet(_) => (ranks.all.clone(), Harm::Delay),
-        Kind::Clock { .. } | Kind::Grow => (Vec::new(), Harm::None),
+        Kind::Bridge { .. } | Kind::Packet(_) => (ranks.all.clone(), FaultEffect::Delay),
+        Kind::Clock { .. } | Kind::Grow => (Vec::new(), FaultEffect::None),
     };
     let left = ranks.cores.iter().filter(|core| !struck.contains(core));
-    let is_decisive = matches!(harm, Harm::Silence | Harm::Death);
+    let is_decisive = matches!(harm, FaultEffect::Silence | FaultEffect::Death);
     if is_decisive && 2 * left.count() <= ranks.cores.len() {
         // Without a majority of cores, no leader hears of anybody.
-        return (ranks.all.clone(), Harm::Silence);
+        return (ranks.all.clone(), FaultEffect::Silence);
     }
     (struck, harm)
 }
@@ -65,13 +65,13 @@ mod tests {
             (&[3], &[3]),
         ] {
             let (struck, harm) = of(&partition, side, &ranks);
-            assert_eq!((&struck[..], harm), (expected, Harm::Silence));
+            assert_eq!((&struck[..], harm), (expected, FaultEffect::Silence));
         }
         let kill = Kind::Kill(Vec::new());
-        assert_eq!(of(&kill, &[0, 3], &ranks), (vec![0, 3], Harm::Death));
+        assert_eq!(of(&kill, &[0, 3], &ranks), (vec![0, 3], FaultEffect::Death));
         assert_eq!(
             of(&kill, &[0, 1], &ranks),
-            (ranks.all.clone(), Harm::Silence)
+            (ranks.all.clone(), FaultEffect::Silence)
         );
     }
 }

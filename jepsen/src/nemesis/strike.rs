@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_checkers::history::{Event, Harm, Stage};
+use quorate_checkers::history::{Event, FaultEffect, Stage};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
@@ -99,7 +99,7 @@ impl Strike {
         self.recorder.note(Event::Fault { fault, stage });
     }
 
-    fn damage(&self, cluster: &Cluster) -> (Vec<String>, Harm) {
+    fn damage(&self, cluster: &Cluster) -> (Vec<String>, FaultEffect) {
         let ranks = Ranks {
             cores: cluster.of_role(Role::Core),
             all: cluster.members(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_checkers::history::{Action, Entry, Event, Micros};
-use quorate_checkers::story::{Fault, Story};
+use quorate_checkers::story::{Fault, IndexedHistory};
 
 /// How many parts a run is cut into for its plots.
 const PARTS: usize = 120;
@@ -47,7 +47,7 @@ pub(super) struct Figures<'a> {
 }
 
 impl<'a> Figures<'a> {
-    pub(super) fn of(entries: &[Entry], story: &'a Story) -> Self {
+    pub(super) fn of(entries: &[Entry], story: &'a IndexedHistory) -> Self {
         let end = story.end.max(1);
         let part = |at: Micros| (at as usize * PARTS / end as usize).min(PARTS - 1);
         let mut open = BTreeMap::new();

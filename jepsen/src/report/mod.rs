@@ -15,7 +15,7 @@ use std::fs;
 
 use anyhow::Context;
 use quorate_checkers::history::{Entry, Event, Micros};
-use quorate_checkers::story::Story;
+use quorate_checkers::story::IndexedHistory;
 
 use self::figures::Figures;
 use self::page::Page;
@@ -31,7 +31,7 @@ pub(crate) fn write(
     results: &Results,
     plan: &Plan,
     entries: &[Entry],
-    story: &Story,
+    story: &IndexedHistory,
     verdict: &Verdict,
 ) -> anyhow::Result<()> {
     let figures = Figures::of(entries, story);

@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use quorate_checkers::history::{Entry, Harm};
-use quorate_checkers::story::Story;
+use quorate_checkers::history::{Entry, FaultEffect};
+use quorate_checkers::story::IndexedHistory;
 
 use super::chart::Chart;
 use super::figures::{Figures, percentile};
@@ -21,7 +21,7 @@ const MOST_VIOLATIONS: usize = 20;
 pub(super) struct Page<'a> {
     pub(super) binary: BinaryInfo,
     pub(super) plan: &'a Plan,
-    pub(super) story: &'a Story,
+    pub(super) story: &'a IndexedHistory,
     pub(super) verdict: &'a Verdict,
     pub(super) figures: &'a Figures<'a>,
     pub(super) pictures: &'a [(&'a str, Chart)],
@@ -175,7 +175,7 @@ impl Page<'_> {
         )?;
         for (at, fault) in self.story.faults.iter().enumerate() {
             let struck = match fault.harm {
-                Harm::None => "nobody".to_owned(),
+                FaultEffect::None => "nobody".to_owned(),
                 _ => fault.nodes.join(", "),
             };
             write!(

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_checkers::story::Story;
+use quorate_checkers::story::IndexedHistory;
 
 use super::chart::{Chart, TOP};
 use super::figures::Figures;
@@ -14,7 +14,7 @@ const FAR: f64 = 1_000.0;
 /// In which a node's lag is looked at.
 const PARTS: u64 = 400;
 
-pub(super) fn draw(figures: &Figures<'_>, story: &Story) -> Chart {
+pub(super) fn draw(figures: &Figures<'_>, story: &IndexedHistory) -> Chart {
     let mut nodes = BTreeMap::<&str, Vec<(u64, u64)>>::new();
     for view in &story.views {
         nodes

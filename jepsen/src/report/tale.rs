@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_checkers::history::{Action, Answer, Entry, Event, Message, Micros, Receipt, Stage};
+use quorate_checkers::history::{Action, Entry, Event, Message, Micros, Receipt, Response, Stage};
 use quorate_checkers::promises::Violation;
-use quorate_checkers::story::Story;
+use quorate_checkers::story::IndexedHistory;
 
 /// More would only be a grey wall.
 const MOST: usize = 80;
@@ -31,14 +31,14 @@ pub(super) enum Outcome {
 }
 
 struct Teller<'a> {
-    story: &'a Story,
+    story: &'a IndexedHistory,
     violation: &'a Violation,
     /// One message or several; others are of no interest then.
     is_about_messages: bool,
 }
 
 /// All that concerns the violation, in the order of time.
-pub(super) fn tell(entries: &[Entry], story: &Story, violation: &Violation) -> Vec<Deed> {
+pub(super) fn tell(entries: &[Entry], story: &IndexedHistory, violation: &Violation) -> Vec<Deed> {
     let mut names = violation.about.iter();
     let teller = Teller {
         story,
@@ -101,14 +101,14 @@ pub(super) fn tell(entries: &[Entry], story: &Story, violation: &Violation) -> V
     deeds
 }
 
-fn answered(answer: &Answer) -> String {
+fn answered(answer: &Response) -> String {
     match answer {
-        Answer::Retained { message } => format!(": {message}"),
-        Answer::Entered { session_present } => match session_present {
+        Response::Retained { message } => format!(": {message}"),
+        Response::Entered { session_present } => match session_present {
             true => ", to its session".to_owned(),
             false => String::new(),
         },
-        Answer::Done => String::new(),
+        Response::Done => String::new(),
     }
 }
 
@@ -287,7 +287,7 @@ mod tests {
             span: 3..5,
             about: vec!["m1".to_owned(), "listener".to_owned()],
         };
-        let deeds = tell(&entries, &Story::of(&entries), &violation);
+        let deeds = tell(&entries, &IndexedHistory::of(&entries), &violation);
         let told = deeds
             .iter()
             .map(|deed| format!("{} {}", deed.who, deed.what));

@@ -2,7 +2,7 @@
 
 use quorate_checkers::history::Entry;
 use quorate_checkers::promises::Violation;
-use quorate_checkers::story::Story;
+use quorate_checkers::story::IndexedHistory;
 
 use super::chart::{Chart, TOP};
 use super::tale::{AFTER, BEFORE, Outcome, tell};
@@ -10,7 +10,7 @@ use super::text::{Escaped, seconds};
 
 const LANE: f64 = 26.0;
 
-pub(super) fn draw(entries: &[Entry], story: &Story, violation: &Violation) -> Chart {
+pub(super) fn draw(entries: &[Entry], story: &IndexedHistory, violation: &Violation) -> Chart {
     let deeds = tell(entries, story, violation);
     let mut lanes: Vec<&str> = Vec::new();
     for deed in &deeds {

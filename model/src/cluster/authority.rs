@@ -6,7 +6,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// Held by every core, so that any of them can issue certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Authority {
+pub struct CertificateAuthority {
     pub certificate: Vec<u8>,
     pub key: SecretKey,
 }

@@ -23,7 +23,7 @@ pub struct Candidate {
 /// What lets a candidate in. The core that proposes it has seen the proof: the
 /// state holds no secret to check it by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Admission {
+pub enum JoinCredential {
     Token(TokenId),
     /// The secret that is in the configuration of every node.
     Cookie,
@@ -38,7 +38,7 @@ impl Candidate {
     }
 }
 
-impl fmt::Display for Admission {
+impl fmt::Display for JoinCredential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Token(id) => write!(f, "token {id}"),

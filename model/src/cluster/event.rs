@@ -5,7 +5,7 @@ use std::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::cluster::ClusterName;
-use crate::cluster::candidate::Admission;
+use crate::cluster::candidate::JoinCredential;
 use crate::cluster::member::Roles;
 use crate::cluster::node_name::NodeName;
 use crate::cluster::token::TokenRole;
@@ -28,7 +28,7 @@ pub enum EventKind {
         node: NodeId,
         name: NodeName,
         roles: Roles,
-        admission: Admission,
+        admission: JoinCredential,
     },
     /// A life began, or its addresses or version changed.
     Up {
@@ -142,11 +142,11 @@ mod tests {
                 "the cluster plant was formed",
             ),
             (
-                admitted(Roles::Core, Admission::Token(id)),
+                admitted(Roles::Core, JoinCredential::Token(id)),
                 "core2@10.0.0.2 joined as core, by token 00000000000000ab",
             ),
             (
-                admitted(Roles::Replicant, Admission::Cookie),
+                admitted(Roles::Replicant, JoinCredential::Cookie),
                 "core2@10.0.0.2 joined as replicant, by cookie",
             ),
             (up(&[]), "core2@10.0.0.2 is up in life 3"),

@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::cluster::node_name::NodeName;
 use crate::ids::{Incarnation, NodeId, Timestamp};
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_ADDRESSES, MAX_VERSION_BYTES};
-use crate::state::reply::Bound;
+use crate::state::reply::CommandLimit;
 
 /// Length of an Ed25519 public key.
 pub const NODE_KEY_BYTES: usize = 32;
@@ -81,12 +81,20 @@ impl Member {
 pub(crate) fn attributes_beyond_limits(
     addresses: &[String],
     version: &str,
-) -> Option<(Bound, usize)> {
+) -> Option<(CommandLimit, usize)> {
     let longest = addresses.iter().map(String::len).max().unwrap_or(0);
     let bounds = [
-        (addresses.len(), Bound::MemberAddresses, MAX_ADDRESSES),
-        (longest, Bound::MemberAddress, MAX_ADDRESS_BYTES),
-        (version.len(), Bound::MemberVersion, MAX_VERSION_BYTES),
+        (
+            addresses.len(),
+            CommandLimit::MemberAddresses,
+            MAX_ADDRESSES,
+        ),
+        (longest, CommandLimit::MemberAddress, MAX_ADDRESS_BYTES),
+        (
+            version.len(),
+            CommandLimit::MemberVersion,
+            MAX_VERSION_BYTES,
+        ),
     ];
     let mut beyond = bounds.into_iter().filter(|(size, _, limit)| size > limit);
     beyond.next().map(|(_, bound, limit)| (bound, limit))

@@ -9,7 +9,7 @@ use crate::ids::{ClusterId, NodeId};
 /// A node's word that it helps to form this cluster and no other. It is on the disk before
 /// anybody hears of it.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Promise {
+pub struct BootstrapPromise {
     /// Who is to form it, and gives this word to itself first.
     pub founder: NodeId,
     pub founder_name: NodeName,
@@ -18,7 +18,7 @@ pub struct Promise {
 
 /// A node as it answered.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Sighting {
+pub struct ProbeResponse {
     pub node: NodeId,
     pub name: NodeName,
     pub roles: Roles,
@@ -28,5 +28,5 @@ pub struct Sighting {
     pub is_joining: bool,
     /// With how many cores it forms a cluster, if it does.
     pub expects: Option<u16>,
-    pub promise: Option<Promise>,
+    pub promise: Option<BootstrapPromise>,
 }

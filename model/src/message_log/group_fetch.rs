@@ -6,20 +6,20 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::ids::{MessageNumber, Origin, Revision};
-use crate::message_log::Portion;
+use crate::ids::{Offset, Origin, Revision};
+use crate::message_log::MessageBatch;
 use crate::routing::affinity::Affinity;
 use crate::topic::filter::TopicFilter;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Take {
+pub struct GroupFetchRequest {
     /// The life of the node that has the members. Cores pass on what others ask.
     pub by: Origin,
-    pub wish: GroupWish,
+    pub wish: GroupFetch,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct GroupWish {
+pub struct GroupFetch {
     pub shard: u8,
     /// By its shared filter.
     pub group: TopicFilter,
@@ -28,9 +28,9 @@ pub struct GroupWish {
     /// Who answered the last time, and knows what the node has said of messages that are done.
     pub dealer: u64,
     /// Members have got these, or nobody can get them.
-    pub done: Vec<MessageNumber>,
+    pub done: Vec<Offset>,
     /// These are on their way to members. In their order.
-    pub held: Vec<MessageNumber>,
+    pub held: Vec<Offset>,
     /// How many more there is room for.
     pub room: u32,
     /// Restricts new messages to those whose key maps to this node. `None` if the strategy has no
@@ -41,12 +41,12 @@ pub struct GroupWish {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Dealt {
+pub struct Assignment {
     /// If it is another one than before, it wants to know of all that is done, from `noted` on.
     pub dealer: u64,
     /// The cluster knows that all before this one are done.
-    pub noted: MessageNumber,
+    pub noted: Offset,
     /// Somebody may have had them before.
     pub is_again: bool,
-    pub portion: Portion,
+    pub portion: MessageBatch,
 }

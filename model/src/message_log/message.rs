@@ -16,7 +16,7 @@ const ID_BYTES: usize = 18;
 const HAS_ID: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeptMessage<'a> {
+pub struct StoredMessage<'a> {
     /// For what is to be kept once, however often it comes.
     pub id: Option<PublishId>,
     pub topic: &'a str,
@@ -38,7 +38,7 @@ pub struct MalformedMessages {
 impl MessageWriter {
     /// # Panics
     /// If the topic is longer than an MQTT string, or the rest than any packet.
-    pub fn add(&mut self, message: &KeptMessage<'_>) {
+    pub fn add(&mut self, message: &StoredMessage<'_>) {
         let lengths = (
             u16::try_from(message.topic.len()),
             u32::try_from(message.rest.len()),
@@ -77,7 +77,7 @@ impl MessageWriter {
 /// The messages in their order, until one cannot be read.
 pub fn read_messages(
     bytes: &[u8],
-) -> impl Iterator<Item = Result<KeptMessage<'_>, MalformedMessages>> {
+) -> impl Iterator<Item = Result<StoredMessage<'_>, MalformedMessages>> {
     let mut at = 0;
     std::iter::from_fn(move || {
         let rest = bytes.get(at..).filter(|rest| !rest.is_empty())?;
@@ -92,7 +92,7 @@ pub fn read_messages(
 }
 
 /// The first message, and what it takes.
-fn read(bytes: &[u8]) -> Option<(KeptMessage<'_>, usize)> {
+fn read(bytes: &[u8]) -> Option<(StoredMessage<'_>, usize)> {
     let (head, bytes) = bytes.split_first_chunk::<HEAD_BYTES>()?;
     let topic_bytes = usize::from(u16::from_le_bytes([head[1], head[2]]));
     let rest_bytes = u32::from_le_bytes([head[3], head[4], head[5], head[6]]) as usize;
@@ -114,7 +114,7 @@ fn read(bytes: &[u8]) -> Option<(KeptMessage<'_>, usize)> {
         _ => return None,
     };
     let (topic, bytes) = bytes.split_at_checked(topic_bytes)?;
-    let message = KeptMessage {
+    let message = StoredMessage {
         id,
         topic: str::from_utf8(topic).ok()?,
         rest: bytes.get(..rest_bytes)?,

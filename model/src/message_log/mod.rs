@@ -23,12 +23,14 @@ mod state;
 mod tests;
 
 pub use full_disk::FullDisk;
-pub use group_fetch::{Dealt, GroupWish, Take};
+pub use group_fetch::{Assignment, GroupFetch, GroupFetchRequest};
 pub use layout::LogLayout;
-pub use message::{KeptMessage, MalformedMessages, MessageWriter, read_messages};
-pub use protocol::{Found, LogAnswer, LogRead, LogRequest, Portion, PortionWriter};
-pub use record::Content;
-pub use snapshot::{ShardCheck, ShardImage};
+pub use message::{MalformedMessages, MessageWriter, StoredMessage, read_messages};
+pub use protocol::{
+    FetchedMessage, LogRead, LogRequest, LogResponse, MessageBatch, MessageBatchWriter,
+};
+pub use record::Record;
+pub use snapshot::{ShardChunkValidator, ShardSnapshot};
 pub use state::{ShardApplied, ShardState};
 
 use rkyv::{Archive, Deserialize, Serialize};

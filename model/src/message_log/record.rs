@@ -7,7 +7,7 @@
 
 use crate::ids::Timestamp;
 use crate::retained::QoS;
-use crate::stable_hash::ClientMark;
+use crate::stable_hash::ClientHash;
 
 const QOS: u8 = 0b0011;
 const RETAIN: u8 = 0b0100;
@@ -15,17 +15,17 @@ const HAS_PUBLISHER: u8 = 0b1000;
 const EXPIRES: u8 = 0b1_0000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Content<'a> {
+pub struct Record<'a> {
     pub qos: QoS,
     pub retain: bool,
     /// None for what the broker publishes on somebody's behalf.
-    pub publisher: Option<ClientMark>,
+    pub publisher: Option<ClientHash>,
     pub expires: Option<Timestamp>,
     pub properties: &'a [u8],
     pub payload: &'a [u8],
 }
 
-impl<'a> Content<'a> {
+impl<'a> Record<'a> {
     pub fn to_bytes(self) -> Vec<u8> {
         let length = 24 + self.properties.len() + self.payload.len();
         let mut bytes = Vec::with_capacity(length);
@@ -75,7 +75,7 @@ impl<'a> Content<'a> {
         Some(Self {
             qos,
             retain: marks & RETAIN != 0,
-            publisher: publisher.map(ClientMark),
+            publisher: publisher.map(ClientHash),
             expires: expires.map(Timestamp::new),
             properties,
             payload,
@@ -91,10 +91,10 @@ mod tests {
     fn what_was_written_is_read() {
         for (publisher, expires) in [
             (None, None),
-            (Some(ClientMark(7)), Some(9)),
+            (Some(ClientHash(7)), Some(9)),
             (None, Some(1)),
         ] {
-            let content = Content {
+            let content = Record {
                 qos: QoS::ExactlyOnce,
                 retain: expires.is_some(),
                 publisher,
@@ -103,11 +103,11 @@ mod tests {
                 payload: b"payload",
             };
             let bytes = content.to_bytes();
-            assert_eq!(Content::read(&bytes), Some(content));
+            assert_eq!(Record::read(&bytes), Some(content));
             for length in 0..bytes.len() - b"payload".len() {
-                assert_eq!(Content::read(&bytes[..length]), None);
+                assert_eq!(Record::read(&bytes[..length]), None);
             }
         }
-        assert_eq!(Content::read(&[QOS, 0, 0, 0, 0]), None);
+        assert_eq!(Record::read(&[QOS, 0, 0, 0, 0]), None);
     }
 }

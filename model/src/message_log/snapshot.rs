@@ -6,12 +6,12 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::ids::{Digest, Epoch, MessageNumber, NodeId, Revision, SessionId, Timestamp};
+use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::message_log::state::Progress;
 use crate::message_log::{ShardState, UnreleasedId};
 use crate::protocol::frame::{self, Format};
 use crate::state::schema::AppliedRequest;
-use crate::state::{CHUNK_BYTES, ChunkOrder, Kind, RestoreError};
+use crate::state::{CHUNK_BYTES, ChunkKind, ChunkOrder, RestoreError};
 
 const CHUNK: Format = Format::new(*b"QSHD", 1);
 
@@ -21,8 +21,8 @@ enum Chunk {
         revision: Revision,
         chain: Digest,
         time: Timestamp,
-        next: MessageNumber,
-        free: MessageNumber,
+        next: Offset,
+        free: Offset,
     },
     Requests(Vec<(NodeId, AppliedRequest)>),
     Publishers(Vec<(SessionId, Epoch)>),
@@ -34,7 +34,7 @@ enum Chunk {
 
 /// A state that is written out piece by piece.
 #[derive(Debug)]
-pub struct ShardImage {
+pub struct ShardSnapshot {
     state: ShardState,
     next: Option<Stage>,
 }
@@ -51,12 +51,12 @@ enum Stage {
 
 /// Checks the chunks one by one, as they arrive, without keeping them.
 #[derive(Debug, Default)]
-pub struct ShardCheck {
+pub struct ShardChunkValidator {
     order: ChunkOrder,
     revision: Revision,
 }
 
-impl ShardImage {
+impl ShardSnapshot {
     pub(super) const fn new(state: ShardState) -> Self {
         Self {
             state,
@@ -185,7 +185,7 @@ impl ShardState {
     }
 }
 
-impl ShardCheck {
+impl ShardChunkValidator {
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         let chunk = frame::open::<Chunk>(CHUNK, bytes);
         let chunk = chunk.map_err(|source| self.order.unreadable(source))?;
@@ -202,11 +202,11 @@ impl ShardCheck {
 }
 
 impl Chunk {
-    const fn kind(&self) -> Kind {
+    const fn kind(&self) -> ChunkKind {
         match self {
-            Self::Head { .. } => Kind::Head,
-            Self::End { .. } => Kind::End,
-            Self::Requests(_) | Self::Publishers(_) | Self::Unreleased(_) => Kind::Rows,
+            Self::Head { .. } => ChunkKind::Head,
+            Self::End { .. } => ChunkKind::End,
+            Self::Requests(_) | Self::Publishers(_) | Self::Unreleased(_) => ChunkKind::Rows,
         }
     }
 }

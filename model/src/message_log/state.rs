@@ -1,6 +1,6 @@
-use crate::ids::{Digest, MessageNumber, NodeId, Revision, SessionId, Timestamp};
+use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::limits::MAX_COMMANDS;
-use crate::message_log::{PublishId, ShardImage, UnreleasedId, read_messages};
+use crate::message_log::{PublishId, ShardSnapshot, UnreleasedId, read_messages};
 use crate::state::command::{Batch, Command, Request};
 use crate::state::reply::{Rejection, Replies, Reply, RequestOutcome, RequestRejection};
 use crate::state::schema::{AppliedRequest, Publishers, Requests, Unreleased};
@@ -25,9 +25,9 @@ pub(super) struct Progress {
     pub(super) chain: Digest,
     pub(super) time: Timestamp,
     /// That of the message that comes next.
-    pub(super) next: MessageNumber,
+    pub(super) next: Offset,
     /// Nobody needs the messages before it.
-    pub(super) free: MessageNumber,
+    pub(super) free: Offset,
 }
 
 /// The effect of one entry.
@@ -36,9 +36,9 @@ pub struct ShardApplied {
     /// In the order of the batch's requests.
     pub outcomes: Vec<RequestOutcome>,
     /// The number of the entry's first message; each of them has one.
-    pub first: MessageNumber,
+    pub first: Offset,
     /// Those that nobody gets: they have been there before, or were refused.
-    pub void: Vec<MessageNumber>,
+    pub void: Vec<Offset>,
 }
 
 impl ShardState {
@@ -77,7 +77,7 @@ impl ShardState {
         &mut self,
         request: &Request,
         revision: Revision,
-        void: &mut Vec<MessageNumber>,
+        void: &mut Vec<Offset>,
     ) -> RequestOutcome {
         let outcome = self.check(request).transpose();
         if let Some(known) = outcome {
@@ -133,7 +133,7 @@ impl ShardState {
         }
     }
 
-    fn execute(&mut self, command: &Command, void: &mut Vec<MessageNumber>) -> Reply {
+    fn execute(&mut self, command: &Command, void: &mut Vec<Offset>) -> Reply {
         match command {
             Command::KeepMessages { messages, .. } => self.keep(messages, void),
             Command::ReleaseIds { ids } => {
@@ -161,7 +161,7 @@ impl ShardState {
         }
     }
 
-    fn keep(&mut self, messages: &[u8], void: &mut Vec<MessageNumber>) -> Reply {
+    fn keep(&mut self, messages: &[u8], void: &mut Vec<Offset>) -> Reply {
         if let Some(Err(fault)) = read_messages(messages).find(Result::is_err) {
             self.pass_over(messages, void);
             let at = fault.at as u64;
@@ -206,7 +206,7 @@ impl ShardState {
     }
 
     /// They are in the entry, so they have their numbers.
-    fn pass_over(&mut self, messages: &[u8], void: &mut Vec<MessageNumber>) {
+    fn pass_over(&mut self, messages: &[u8], void: &mut Vec<Offset>) {
         for _ in read_messages(messages).flatten() {
             void.push(self.progress.next);
             self.progress.next = self.progress.next.next();
@@ -226,12 +226,12 @@ impl ShardState {
     }
 
     /// The number of the message that comes next.
-    pub fn next_message(&self) -> MessageNumber {
+    pub fn next_message(&self) -> Offset {
         self.progress.next
     }
 
     /// Nobody needs the messages before it.
-    pub fn free_before(&self) -> MessageNumber {
+    pub fn free_before(&self) -> Offset {
         self.progress.free
     }
 
@@ -257,8 +257,8 @@ impl ShardState {
             .with(self.publishers.digest())
     }
 
-    pub fn image(&self) -> ShardImage {
-        ShardImage::new(self.clone())
+    pub fn image(&self) -> ShardSnapshot {
+        ShardSnapshot::new(self.clone())
     }
 
     /// Asserts the whole invariant of the state.

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::ids::{
-    Epoch, Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence, SessionId, Timestamp,
+    Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, SessionId, Timestamp,
 };
 use crate::state::command::{Batch, Command, Request};
 use crate::state::reply::{Rejection, Reply, RequestRejection};
@@ -33,7 +33,7 @@ fn keep(packets: &[u16]) -> Command {
 fn keep_under(ids: &[Option<PublishId>]) -> Command {
     let mut messages = MessageWriter::default();
     for id in ids {
-        messages.add(&KeptMessage {
+        messages.add(&StoredMessage {
             id: *id,
             topic: "a/topic",
             rest: b"what it says",
@@ -117,7 +117,7 @@ fn what_a_former_owner_says_comes_too_late() {
     assert_eq!(state.unreleased_count(), 1);
 
     let over = Command::FreeMessages {
-        before: MessageNumber::new(0),
+        before: Offset::new(0),
         gone: Vec::new(),
         ended: vec![SessionId::new(7)],
     };
@@ -197,7 +197,7 @@ fn no_more_is_free_than_there_is_and_nothing_is_needed_again() {
     let mut sequence = 1;
     let mut free = |state: &mut ShardState, before| {
         sequence += 1;
-        let before = MessageNumber::new(before);
+        let before = Offset::new(before);
         let gone = vec![NodeId::new(9)];
         let command = Command::FreeMessages {
             before,
@@ -218,7 +218,7 @@ fn requests() -> impl Strategy<Value = Vec<Request>> {
         4 => prop::collection::vec(0..6_u16, 0..4).prop_map(|packets| keep(&packets)),
         1 => (1..6_u16).prop_map(|packet| Command::ReleaseIds { ids: vec![id(packet)] }),
         1 => (0..50_u64).prop_map(|before| Command::FreeMessages {
-            before: MessageNumber::new(before),
+            before: Offset::new(before),
             gone: vec![NodeId::new(before % 4)],
             ended: vec![SessionId::new(before % 16)],
         }),
@@ -243,7 +243,7 @@ proptest! {
         }
         let mut image = state.image();
         let chunks: Vec<_> = std::iter::from_fn(|| image.next_chunk()).collect();
-        let mut check = ShardCheck::default();
+        let mut check = ShardChunkValidator::default();
         chunks.iter().for_each(|chunk| check.take(chunk).unwrap());
         prop_assert_eq!(check.finish().unwrap(), state.revision());
         let restored = ShardState::restore(&chunks).unwrap();
@@ -264,7 +264,7 @@ proptest! {
         let mut writer = MessageWriter::default();
         let messages: Vec<_> = messages
             .iter()
-            .map(|(id, topic, rest)| KeptMessage {
+            .map(|(id, topic, rest)| StoredMessage {
                 id: id.map(|(epoch, packet)| of_owner(epoch, packet)),
                 topic,
                 rest,

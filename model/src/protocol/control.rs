@@ -34,7 +34,7 @@ pub enum ControlRequest {
     /// To the leader: what has every node heeded? Held back until it is more than that.
     Watermark { known: Revision },
     /// To any core: does this node need another certificate?
-    Certify { held: Box<Held> },
+    Certify { held: Box<HeldCredentials> },
     /// To any core: which clients are served, from that id on?
     Clients { from: String, limit: u32 },
     /// To the node that serves them: what is there to be said of these clients?
@@ -50,7 +50,7 @@ pub enum ControlRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum ControlAnswer {
+pub enum ControlResponse {
     Report(NodeReport),
     /// The removal is decided and under way.
     Leaving,
@@ -69,25 +69,25 @@ pub enum ControlAnswer {
     },
     Watermark(Revision),
     /// None if what the node has is as good as new.
-    Certified(Option<Certified>),
-    Clients(ServedClients),
+    Certified(Option<IssuedCredentials>),
+    Clients(ClientReports),
     /// Those that are there.
     Described(Vec<ClientReport>),
-    LedShards(Vec<LedShard>),
+    LedShards(Vec<ShardLeaderReport>),
     Time(Timestamp),
     Sessions(SessionReports),
 }
 
 /// A shard of the message log, by its leader's account.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct LedShard {
+pub struct ShardLeaderReport {
     pub number: u8,
     /// All who have a part in it, with a vote or without.
     pub nodes: Vec<NodeId>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct ServedClients {
+pub struct ClientReports {
     pub clients: Vec<(ClientId, NodeId)>,
     /// Of all that there are.
     pub total: u64,
@@ -111,7 +111,7 @@ pub struct SessionReport {
     /// Messages in the log that it is not past; not all of them are for it.
     pub behind: u64,
     /// Those that are for it; none if nobody has counted them.
-    pub waiting: Option<WaitingMessages>,
+    pub waiting: Option<SessionBacklog>,
     pub subscriptions: u64,
     /// The first of its topic filters, if nobody else was asked about.
     pub filters: Vec<TopicFilter>,
@@ -119,7 +119,7 @@ pub struct SessionReport {
 
 /// What the log has for a client.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct WaitingMessages {
+pub struct SessionBacklog {
     pub messages: u64,
     pub bytes: u64,
     /// There may be more if not.
@@ -147,7 +147,7 @@ pub struct ClientReport {
 
 /// The credentials that a node has.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Held {
+pub struct HeldCredentials {
     /// The serial of the authority that made its certificate.
     pub signer: u32,
     /// The serials of those that it trusts.
@@ -156,7 +156,7 @@ pub struct Held {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Certified {
+pub struct IssuedCredentials {
     pub certificate: Vec<u8>,
     /// By serial; the first of them made the certificate.
     pub authorities: Vec<(u32, Vec<u8>)>,
@@ -228,4 +228,4 @@ macro_rules! sealed {
 }
 
 sealed!(ControlRequest, CONTROL_REQUEST);
-sealed!(ControlAnswer, CONTROL_ANSWER);
+sealed!(ControlResponse, CONTROL_ANSWER);

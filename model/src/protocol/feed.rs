@@ -28,7 +28,7 @@ const CHANGES: Format = Format::new(*b"QCHG", 1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum FeedRequest {
-    Follow(Follow),
+    Follow(FeedPoll),
     /// A view to begin with, piece by piece. The first one is 0, and makes a new one.
     Snapshot {
         piece: u32,
@@ -42,7 +42,7 @@ pub enum FeedRequest {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Follow {
+pub struct FeedPoll {
     /// What the view holds.
     pub after: Revision,
     /// The chain up to there: it tells another history from this one.
@@ -58,9 +58,9 @@ pub struct Follow {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum FeedAnswer {
-    Steps(Steps),
-    StartOver(StartOver),
+pub enum FeedResponse {
+    Steps(FeedUpdate),
+    StartOver(ResyncReason),
     Piece {
         bytes: Vec<u8>,
         is_last: bool,
@@ -74,7 +74,7 @@ pub enum FeedAnswer {
 
 /// All that happened from where the replicant was up to `revision`.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Steps {
+pub struct FeedUpdate {
     pub revision: Revision,
     pub chain: Digest,
     /// Of the view that comes of it; none if there is no step.
@@ -96,7 +96,7 @@ pub struct Steps {
 
 /// Why a replicant cannot go on from where it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
-pub enum StartOver {
+pub enum ResyncReason {
     #[error("it is too far behind for what the core still has")]
     TooFarBehind,
     #[error("it has a history that the core does not know")]
@@ -130,7 +130,7 @@ impl FeedRequest {
     }
 }
 
-impl FeedAnswer {
+impl FeedResponse {
     pub fn encode(&self) -> Vec<u8> {
         frame::seal(ANSWER, self)
     }

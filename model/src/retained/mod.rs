@@ -39,7 +39,7 @@ pub struct Retained {
 /// What all retained messages together may be, for one more to be kept. Whoever proposes
 /// that brings it along: each replica then decides by the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct RetainedBound {
+pub struct RetainedQuota {
     pub messages: u32,
     /// By weight, and never more than the cluster's own bound.
     pub bytes: u64,
@@ -60,7 +60,7 @@ pub fn row_weight(topic: &TopicName, message: &Message) -> u64 {
     (ROW_BYTES + topic.as_str().len() + message.bytes()) as u64
 }
 
-impl RetainedBound {
+impl RetainedQuota {
     /// None but the cluster's own.
     pub const NONE: Self = Self {
         messages: u32::MAX,

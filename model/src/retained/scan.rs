@@ -26,7 +26,7 @@ enum Step {
 
 /// What a look at retained messages has cost, and where it ended.
 #[derive(Debug, PartialEq, Eq)]
-pub struct RetainedLook {
+pub struct ScanResult {
     /// How many topics were looked at, those that do not match too.
     pub topics: usize,
     /// The last topic that was looked at, if there may be more to find after it.
@@ -42,9 +42,9 @@ pub(crate) fn scan(
     after: Option<&TopicName>,
     limit: usize,
     mut found: impl FnMut(&TopicName, &Retained) -> bool,
-) -> RetainedLook {
+) -> ScanResult {
     let mut topics = 0;
-    let ended = |topics, stopped_at| RetainedLook { topics, stopped_at };
+    let ended = |topics, stopped_at| ScanResult { topics, stopped_at };
     let pattern = filter.pattern();
     let mut from = match after {
         Some(after) => Bound::Excluded(after.clone()),
@@ -220,7 +220,7 @@ mod tests {
         });
         assert_eq!(found, ["a/2"]);
         let stopped_at = Some(TopicName::new("a/2").unwrap());
-        let expected = RetainedLook {
+        let expected = ScanResult {
             topics: 1,
             stopped_at,
         };

@@ -7,7 +7,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::NodeId;
-use crate::stable_hash::{ClientMark, stable_hash};
+use crate::stable_hash::{ClientHash, stable_hash};
 
 const NODE_SEED: u64 = 1;
 const MEMBER_SEED: u64 = 2;
@@ -23,7 +23,7 @@ pub enum Affinity {
 
 impl Affinity {
     /// The key of a message. `group` is the shared filter.
-    pub fn key(self, group: &str, topic: &str, publisher: Option<ClientMark>) -> RoutingKey {
+    pub fn key(self, group: &str, topic: &str, publisher: Option<ClientHash>) -> RoutingKey {
         match self {
             Self::Publisher => RoutingKey::of_publisher(publisher),
             Self::Topic => RoutingKey::of_text(topic),
@@ -37,7 +37,7 @@ impl Affinity {
 pub struct RoutingKey(pub u64);
 
 impl RoutingKey {
-    pub fn of_publisher(publisher: Option<ClientMark>) -> Self {
+    pub fn of_publisher(publisher: Option<ClientHash>) -> Self {
         Self(publisher.map_or(0, |mark| mark.0))
     }
 

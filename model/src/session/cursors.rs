@@ -9,14 +9,14 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::ids::MessageNumber;
-use crate::session::Position;
+use crate::ids::Offset;
+use crate::session::Cursor;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(crate) struct Positions(Box<[u8]>);
+pub(crate) struct CompactCursors(Box<[u8]>);
 
-impl Positions {
-    pub(crate) fn of(positions: &[Position]) -> Self {
+impl CompactCursors {
+    pub(crate) fn of(positions: &[Cursor]) -> Self {
         let mut bytes = Vec::new();
         for position in positions {
             let next = position.next.get();
@@ -33,13 +33,13 @@ impl Positions {
         Self(bytes.into())
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Position> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Cursor> + '_ {
         let mut rest = &*self.0;
         std::iter::from_fn(move || read_position(&mut rest))
     }
 
-    pub(crate) fn change(&mut self, change: impl FnOnce(&mut Vec<Position>)) {
-        let mut positions: Vec<Position> = self.iter().collect();
+    pub(crate) fn change(&mut self, change: impl FnOnce(&mut Vec<Cursor>)) {
+        let mut positions: Vec<Cursor> = self.iter().collect();
         change(&mut positions);
         *self = Self::of(&positions);
     }
@@ -70,7 +70,7 @@ fn read(rest: &mut &[u8]) -> Option<u64> {
     None
 }
 
-fn read_position(rest: &mut &[u8]) -> Option<Position> {
+fn read_position(rest: &mut &[u8]) -> Option<Cursor> {
     let shard = read(rest)? as u8;
     let next = read(rest)?;
     let sent = next.wrapping_add(read(rest)?);
@@ -78,13 +78,13 @@ fn read_position(rest: &mut &[u8]) -> Option<Position> {
     let mut last = next;
     let received = (0..count).map_while(|_| {
         last = last.wrapping_add(read(rest)?);
-        Some(MessageNumber::new(last))
+        Some(Offset::new(last))
     });
-    Some(Position {
+    Some(Cursor {
         shard,
         received: received.collect(),
-        next: MessageNumber::new(next),
-        sent: MessageNumber::new(sent),
+        next: Offset::new(next),
+        sent: Offset::new(sent),
     })
 }
 
@@ -94,15 +94,15 @@ mod tests {
 
     use super::*;
 
-    fn number() -> impl Strategy<Value = MessageNumber> {
+    fn number() -> impl Strategy<Value = Offset> {
         let numbers = prop_oneof![0..1_000_u64, Just(u64::MAX), any::<u64>()];
-        numbers.prop_map(MessageNumber::new)
+        numbers.prop_map(Offset::new)
     }
 
-    fn position() -> impl Strategy<Value = Position> {
+    fn position() -> impl Strategy<Value = Cursor> {
         let received = prop::collection::vec(number(), 0..4);
         let parts = (any::<u8>(), number(), number(), received);
-        parts.prop_map(|(shard, next, sent, received)| Position {
+        parts.prop_map(|(shard, next, sent, received)| Cursor {
             shard,
             next,
             sent,
@@ -113,25 +113,25 @@ mod tests {
     proptest! {
         #[test]
         fn nothing_is_lost(positions in prop::collection::vec(position(), 0..5)) {
-            let packed = Positions::of(&positions);
+            let packed = CompactCursors::of(&positions);
             prop_assert_eq!(packed.iter().collect::<Vec<_>>(), positions);
         }
 
         #[test]
         fn any_bytes_can_be_read(bytes in prop::collection::vec(any::<u8>(), 0..99)) {
             let most = bytes.len();
-            prop_assert!(Positions(bytes.into()).iter().count() <= most);
+            prop_assert!(CompactCursors(bytes.into()).iter().count() <= most);
         }
     }
 
     #[test]
     fn who_waits_takes_little() {
-        let waits = |shard| Position {
+        let waits = |shard| Cursor {
             shard,
-            next: MessageNumber::new(1_000_000),
-            sent: MessageNumber::new(1_000_000),
+            next: Offset::new(1_000_000),
+            sent: Offset::new(1_000_000),
             received: Vec::new(),
         };
-        assert_eq!(Positions::of(&[0, 1, 2, 3].map(waits)).bytes(), 24);
+        assert_eq!(CompactCursors::of(&[0, 1, 2, 3].map(waits)).bytes(), 24);
     }
 }

@@ -14,10 +14,10 @@ pub mod will;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::ids::{Epoch, MessageNumber, NodeId, Revision, SessionId, Timestamp};
+use crate::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
-use crate::session::cursors::Positions;
+use crate::session::cursors::CompactCursors;
 use crate::session::will::Will;
 use crate::state::digest::RowHasher;
 use crate::topic::filter::TopicFilter;
@@ -35,21 +35,21 @@ const PACKET_ID_BYTES: usize = 2;
 
 /// How far a session is in one shard of the message log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Position {
+pub struct Cursor {
     pub shard: u8,
     /// It is done with all messages before this one.
-    pub next: MessageNumber,
+    pub next: Offset,
     /// Its client may have been sent those before this one.
-    pub sent: MessageNumber,
+    pub sent: Offset,
     /// Those of QoS 2 from there on that its client has for good.
-    pub received: Vec<MessageNumber>,
+    pub received: Vec<Offset>,
 }
 
 /// How far a session is, for another node to go on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Progress {
+pub struct SessionCheckpoint {
     /// By shard. What is known of other shards stays.
-    pub positions: Vec<Position>,
+    pub positions: Vec<Cursor>,
     /// Ids of messages of QoS 2 that its client has published and not released. They are with
     /// their receivers, or on their way.
     pub taken: Vec<u16>,
@@ -57,7 +57,7 @@ pub struct Progress {
 
 /// What a claim says of the session.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct SessionWish {
+pub struct SessionRequest {
     /// As of any claim.
     pub expected: Option<Epoch>,
     /// What there was is over.
@@ -67,7 +67,7 @@ pub struct SessionWish {
     pub user: Option<String>,
     pub will: Option<Will>,
     /// Where a new session begins: how far the log was at some time before.
-    pub positions: Vec<Position>,
+    pub positions: Vec<Cursor>,
     /// The origin has served the session under the expected epoch, and knows all of it.
     pub is_known: bool,
     /// The node that serves the client has had its time to leave the session in order.
@@ -80,11 +80,11 @@ pub struct Subscription {
     pub filter: TopicFilter,
     /// Messages of later entries are for it, and no others.
     pub since: Revision,
-    pub terms: SubscriptionTerms,
+    pub terms: SubscriptionParams,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct SubscriptionTerms {
+pub struct SubscriptionParams {
     pub qos: QoS,
     pub no_local: bool,
     pub retain_as_published: bool,
@@ -96,7 +96,7 @@ pub struct SubscriptionTerms {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct SubscriptionWish {
+pub struct SubscriptionRequest {
     pub epoch: Epoch,
     /// When it begins, the cluster says.
     pub subscription: Subscription,
@@ -104,13 +104,13 @@ pub struct SubscriptionWish {
 
 /// What whoever has claimed a session gets.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Entrance {
+pub struct SessionGrant {
     pub epoch: Epoch,
     pub session: SessionId,
     /// Under which the session was served before; none for a new one. If it is that of its node, that
     /// knows the session.
     pub before: Option<Epoch>,
-    pub progress: Progress,
+    pub progress: SessionCheckpoint,
     /// No node has sent its client what was published later.
     pub seen: Timestamp,
     /// None for who knows them.
@@ -121,7 +121,7 @@ pub struct Entrance {
 
 /// A session as the cluster keeps it.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(crate) struct KeptSession {
+pub(crate) struct PersistentSession {
     pub id: SessionId,
     /// Of the last claim. If the session has lost messages since, it is another one: whoever had it
     /// does not know it any more.
@@ -130,7 +130,7 @@ pub(crate) struct KeptSession {
     pub expiry_s: u32,
     /// None while its client is connected.
     pub ends: Option<Timestamp>,
-    pub positions: Positions,
+    pub positions: CompactCursors,
     /// Until when a node may have sent its client something: when that said last how far the session is,
     /// or when it was given up.
     pub seen: Timestamp,
@@ -149,14 +149,14 @@ pub(crate) struct Awaited {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(crate) struct KeptSubscription {
+pub(crate) struct PersistentSubscription {
     pub since: Revision,
-    pub terms: SubscriptionTerms,
+    pub terms: SubscriptionParams,
 }
 
-impl Progress {
+impl SessionCheckpoint {
     pub(crate) fn bytes(&self) -> usize {
-        let positions = self.positions.iter().map(Position::bytes);
+        let positions = self.positions.iter().map(Cursor::bytes);
         positions.sum::<usize>() + self.taken.len() * PACKET_ID_BYTES
     }
 
@@ -171,7 +171,7 @@ fn hash_taken(taken: &[u16], hasher: &mut RowHasher) {
     taken.iter().for_each(|id| hasher.number(u64::from(*id)));
 }
 
-impl Position {
+impl Cursor {
     /// Takes over what is told later, and does not go back: a message that the client has for good
     /// counts all the same.
     fn advance(&mut self, told: &Self) {
@@ -199,9 +199,9 @@ impl Position {
     }
 }
 
-impl SessionWish {
+impl SessionRequest {
     pub(crate) fn bytes(&self) -> usize {
-        let positions = self.positions.iter().map(Position::bytes);
+        let positions = self.positions.iter().map(Cursor::bytes);
         let user = self.user.as_ref().map_or(0, String::len);
         user + self.will.as_ref().map_or(0, Will::bytes) + positions.sum::<usize>()
     }
@@ -216,22 +216,22 @@ impl Subscription {
 }
 
 /// The same of what is kept in two parts.
-pub(crate) fn is_logged(filter: &TopicFilter, terms: SubscriptionTerms) -> bool {
+pub(crate) fn is_logged(filter: &TopicFilter, terms: SubscriptionParams) -> bool {
     let is_logged = terms.qos != QoS::AtMostOnce || terms.was_logged;
     is_logged && filter.share_group().is_none()
 }
 
 /// Whether its messages are in the log for all of its group.
-pub(crate) fn is_for_group(filter: &TopicFilter, terms: SubscriptionTerms) -> bool {
+pub(crate) fn is_for_group(filter: &TopicFilter, terms: SubscriptionParams) -> bool {
     terms.qos != QoS::AtMostOnce && filter.share_group().is_some()
 }
 
-impl Entrance {
+impl SessionGrant {
     /// What the reply takes in the state.
     pub(crate) fn weight(&self) -> usize {
         let subscriptions = self.subscriptions.iter();
         let subscriptions =
-            subscriptions.map(|it| KeptSubscription::ROW_BYTES + it.filter.as_str().len());
+            subscriptions.map(|it| PersistentSubscription::ROW_BYTES + it.filter.as_str().len());
         let will = self.will.as_ref().map_or(0, Will::bytes);
         subscriptions.sum::<usize>() + self.progress.bytes() + will
     }
@@ -247,7 +247,7 @@ impl Entrance {
     }
 }
 
-impl KeptSession {
+impl PersistentSession {
     /// What the row takes besides its texts, about.
     pub(crate) const ROW_BYTES: usize = 192;
 
@@ -257,8 +257,8 @@ impl KeptSession {
         Self::ROW_BYTES + client.as_str().len() + user + progress
     }
 
-    pub(crate) fn progress(&self) -> Progress {
-        Progress {
+    pub(crate) fn progress(&self) -> SessionCheckpoint {
+        SessionCheckpoint {
             positions: self.positions.iter().collect(),
             taken: self.taken.to_vec(),
         }
@@ -292,7 +292,7 @@ impl KeptSession {
     }
 
     /// Takes over what its node says at that time.
-    pub(crate) fn advance(&mut self, progress: &Progress, time: Timestamp) {
+    pub(crate) fn advance(&mut self, progress: &SessionCheckpoint, time: Timestamp) {
         self.positions.change(|known_positions| {
             for position in &progress.positions {
                 let mut known = known_positions.iter_mut();
@@ -309,22 +309,22 @@ impl KeptSession {
     /// It goes on from that message of the shard, under the epoch `lost` if it wants some of those
     /// before. Not one that is served, or of which something is half done: only its node knows how
     /// far that is.
-    pub(crate) fn pass_over(&mut self, shard: u8, next: MessageNumber, lost: Option<Epoch>) {
+    pub(crate) fn pass_over(&mut self, shard: u8, next: Offset, lost: Option<Epoch>) {
         if self.ends.is_none() {
             return;
         }
-        let mut positions: Vec<Position> = self.positions.iter().collect();
+        let mut positions: Vec<Cursor> = self.positions.iter().collect();
         if !positions.iter().any(|position| position.shard == shard) {
-            positions.push(Position {
+            positions.push(Cursor {
                 shard,
-                ..Position::default()
+                ..Cursor::default()
             });
         }
         let mut behind = positions.iter_mut().filter(|it| it.next < next);
         if let Some(position) = behind.find(|it| it.shard == shard && it.received.is_empty()) {
             position.next = next;
             position.sent = position.sent.max(next);
-            self.positions = Positions::of(&positions);
+            self.positions = CompactCursors::of(&positions);
             self.epoch = lost.unwrap_or(self.epoch);
         }
     }
@@ -334,13 +334,13 @@ impl KeptSession {
         self.seen = time;
         self.positions.change(|positions| {
             for position in positions {
-                position.sent = MessageNumber::LAST;
+                position.sent = Offset::LAST;
             }
         });
     }
 }
 
-impl KeptSubscription {
+impl PersistentSubscription {
     /// What the row takes besides its text, about, with what is derived from it.
     const ROW_BYTES: usize = 160;
 

@@ -28,7 +28,7 @@ pub struct Will {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(crate) struct KeptWill {
+pub(crate) struct StoredWill {
     /// Of the claim that it came with.
     pub epoch: Epoch,
     pub will: Will,
@@ -45,7 +45,7 @@ impl Will {
     }
 }
 
-impl KeptWill {
+impl StoredWill {
     /// That of a claim which is made in that entry.
     pub(crate) fn of(will: &Will, revision: Revision) -> Self {
         Self {

@@ -7,18 +7,18 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::cluster::ClusterName;
 use crate::cluster::authority::SecretKey;
 use crate::cluster::ban::{Ban, BanSubject};
-use crate::cluster::candidate::{Admission, Candidate};
+use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::member::Member;
 use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
 use crate::ids::{
-    ClusterId, Epoch, Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence, SessionId,
+    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, SessionId,
     Timestamp, TokenId,
 };
 use crate::message_log::PublishId;
-use crate::retained::{Message, RetainedBound};
+use crate::retained::{Message, RetainedQuota};
 use crate::session::client_id::ClientId;
 use crate::session::will::Will;
-use crate::session::{Progress, SessionWish, SubscriptionWish};
+use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
@@ -55,7 +55,7 @@ pub enum Command {
     AddMember {
         #[rkyv(with = AsBox)]
         candidate: Candidate,
-        admission: Admission,
+        admission: JoinCredential,
     },
     /// A node says that a life of it has begun. What its earlier lives left is
     /// dropped. The one command that a new incarnation may begin with.
@@ -132,7 +132,7 @@ pub enum Command {
         topic: TopicName,
         #[rkyv(with = AsBox)]
         message: Message,
-        within: RetainedBound,
+        within: RetainedQuota,
     },
     ClearRetained {
         topic: TopicName,
@@ -199,7 +199,7 @@ pub enum Command {
     /// To a shard: nobody needs the messages before that one, and those nodes and sessions will
     /// not be heard of again.
     FreeMessages {
-        before: MessageNumber,
+        before: Offset,
         gone: Vec<NodeId>,
         ended: Vec<SessionId>,
     },
@@ -209,13 +209,13 @@ pub enum Command {
     ClaimSession {
         client: ClientId,
         #[rkyv(with = AsBox)]
-        wish: SessionWish,
+        wish: SessionRequest,
     },
     /// The session of a client that the origin serves has a subscription.
     Subscribe {
         client: ClientId,
         #[rkyv(with = AsBox)]
-        wish: SubscriptionWish,
+        wish: SubscriptionRequest,
     },
     Unsubscribe {
         client: ClientId,
@@ -227,7 +227,7 @@ pub enum Command {
         client: ClientId,
         epoch: Epoch,
         #[rkyv(with = AsBox)]
-        progress: Progress,
+        progress: SessionCheckpoint,
     },
     /// Its client has gone. If it does not come back, the session is over after so long.
     LeaveSession {
@@ -242,7 +242,7 @@ pub enum Command {
     /// These go on from that message of the shard, while their clients are away.
     PassOver {
         shard: u8,
-        sessions: Vec<(ClientId, MessageNumber)>,
+        sessions: Vec<(ClientId, Offset)>,
         /// They do not get what they want of those before it. Otherwise they want none.
         is_loss: bool,
     },

@@ -9,7 +9,7 @@ use crate::cluster::ban::BanSubject;
 use crate::cluster::candidate::Candidate;
 use crate::cluster::member::Member;
 use crate::cluster::token::TOKEN_KEY_BYTES;
-use crate::session::{Progress, SessionWish, SubscriptionWish};
+use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::state::command::Command;
 
 /// Alignment and pointers of the values outside the command itself.
@@ -60,18 +60,18 @@ fn heap_bytes(command: &Command) -> usize {
             size_of_val(gone.as_slice()) + size_of_val(ended.as_slice())
         }
         Command::ClaimSession { client, wish } => {
-            client.as_str().len() + size_of::<SessionWish>() + wish.bytes()
+            client.as_str().len() + size_of::<SessionRequest>() + wish.bytes()
         }
         Command::Subscribe { client, wish } => {
             let filter = wish.subscription.filter.as_str();
-            client.as_str().len() + size_of::<SubscriptionWish>() + filter.len()
+            client.as_str().len() + size_of::<SubscriptionRequest>() + filter.len()
         }
         Command::Unsubscribe { client, filter, .. } => {
             client.as_str().len() + filter.as_str().len()
         }
         Command::NoteProgress {
             client, progress, ..
-        } => client.as_str().len() + size_of::<Progress>() + progress.bytes(),
+        } => client.as_str().len() + size_of::<SessionCheckpoint>() + progress.bytes(),
         Command::LeaveSession { client, .. } => client.as_str().len(),
         Command::PassOver { sessions, .. } => {
             let texts = sessions.iter().map(|(client, _)| client.as_str().len());
@@ -112,20 +112,20 @@ mod tests {
     use crate::cluster::ClusterName;
     use crate::cluster::authority::SecretKey;
     use crate::cluster::ban::Ban;
-    use crate::cluster::candidate::Admission;
+    use crate::cluster::candidate::JoinCredential;
     use crate::cluster::member::{Liveness, Roles};
     use crate::cluster::node_name::NodeName;
     use crate::cluster::token::TokenRole;
     use crate::ids::{
-        ClusterId, Epoch, Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence,
-        SessionId, Timestamp, TokenId,
+        ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, SessionId,
+        Timestamp, TokenId,
     };
     use crate::message_log::{PublishId, UnreleasedId};
     use crate::protocol::wire;
-    use crate::retained::{Message, QoS, RetainedBound};
+    use crate::retained::{Message, QoS, RetainedQuota};
     use crate::session::client_id::ClientId;
     use crate::session::will::Will;
-    use crate::session::{Position, Subscription, SubscriptionTerms};
+    use crate::session::{Cursor, Subscription, SubscriptionParams};
     use crate::state::command::Request;
     use crate::topic::filter::TopicFilter;
     use crate::topic::name::TopicName;
@@ -225,7 +225,7 @@ mod tests {
             },
             Command::AddMember {
                 candidate,
-                admission: Admission::Token(TokenId::new(1)),
+                admission: JoinCredential::Token(TokenId::new(1)),
             },
             Command::CreateToken {
                 id: TokenId::new(1),
@@ -242,7 +242,7 @@ mod tests {
             Command::Retain {
                 topic: topic.clone(),
                 message,
-                within: RetainedBound::NONE,
+                within: RetainedQuota::NONE,
             },
             Command::ClearRetained { topic },
             Command::Ban {
@@ -267,7 +267,7 @@ mod tests {
                 ids: vec![id; text().len()],
             },
             Command::FreeMessages {
-                before: MessageNumber::new(1),
+                before: Offset::new(1),
                 gone: vec![NodeId::new(1); text().len()],
                 ended: vec![SessionId::new(1); text().len()],
             },
@@ -285,16 +285,16 @@ mod tests {
         let client = ClientId::new(text).unwrap();
         let filter = TopicFilter::new(text).unwrap();
         let epoch = Epoch::new(Revision::new(1));
-        let position = Position {
+        let position = Cursor {
             shard: 1,
-            next: MessageNumber::new(2),
-            sent: MessageNumber::new(2),
-            received: vec![MessageNumber::new(3); text.len()],
+            next: Offset::new(2),
+            sent: Offset::new(2),
+            received: vec![Offset::new(3); text.len()],
         };
         let subscription = Subscription {
             filter: filter.clone(),
             since: Revision::new(1),
-            terms: SubscriptionTerms {
+            terms: SubscriptionParams {
                 qos: QoS::AtLeastOnce,
                 no_local: true,
                 retain_as_published: true,
@@ -305,7 +305,7 @@ mod tests {
         vec![
             Command::ClaimSession {
                 client: client.clone(),
-                wish: SessionWish {
+                wish: SessionRequest {
                     expected: Some(epoch),
                     is_clean: true,
                     expiry_s: 1,
@@ -318,7 +318,7 @@ mod tests {
             },
             Command::Subscribe {
                 client: client.clone(),
-                wish: SubscriptionWish {
+                wish: SubscriptionRequest {
                     epoch,
                     subscription,
                 },
@@ -331,14 +331,14 @@ mod tests {
             Command::NoteProgress {
                 client: client.clone(),
                 epoch,
-                progress: Progress {
+                progress: SessionCheckpoint {
                     positions: vec![position.clone(), position],
                     taken: vec![1; text.len()],
                 },
             },
             Command::PassOver {
                 shard: 1,
-                sessions: vec![(client.clone(), MessageNumber::new(7)); 3],
+                sessions: vec![(client.clone(), Offset::new(7)); 3],
                 is_loss: true,
             },
             Command::LeaveSession {

@@ -9,7 +9,7 @@ use crate::ids::{Digest, NodeId, Revision, Timestamp};
 use crate::limits::MAX_EVENTS;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::session::will::KeptWill;
+use crate::session::will::StoredWill;
 use crate::state::digest::RowHasher;
 use crate::state::schema::{
     Authorities, Events, Owners, Requests, Sessions, Subscriptions, Tokens, Tombstones, Wills,
@@ -82,8 +82,8 @@ impl CoreTables {
     pub(super) fn from_rows(rows: CoreRows) -> Self {
         let owners = rows.owners.iter();
         let clients_of = owners.map(|(client, owner)| (owner.node, client.clone()));
-        let weight = |(client, kept): (&ClientId, &KeptWill)| kept.weight(client);
-        let due = |(client, kept): (&ClientId, &KeptWill)| Some((kept.due?, client.clone()));
+        let weight = |(client, kept): (&ClientId, &StoredWill)| kept.weight(client);
+        let due = |(client, kept): (&ClientId, &StoredWill)| Some((kept.due?, client.clone()));
         Self {
             clients_of: clients_of.collect(),
             will_bytes: rows.wills.iter().map(weight).sum(),
@@ -119,11 +119,11 @@ impl CoreTables {
         }
     }
 
-    pub(super) fn will(&self, client: &ClientId) -> Option<&KeptWill> {
+    pub(super) fn will(&self, client: &ClientId) -> Option<&StoredWill> {
         self.rows.wills.get(client)
     }
 
-    pub(super) fn set_will(&mut self, client: &ClientId, kept: KeptWill) {
+    pub(super) fn set_will(&mut self, client: &ClientId, kept: StoredWill) {
         self.remove_will(client);
         self.will_bytes += kept.weight(client);
         if let Some(due) = kept.due {
@@ -132,7 +132,7 @@ impl CoreTables {
         self.rows.wills.insert(client.clone(), kept);
     }
 
-    pub(super) fn remove_will(&mut self, client: &ClientId) -> Option<KeptWill> {
+    pub(super) fn remove_will(&mut self, client: &ClientId) -> Option<StoredWill> {
         let kept = self.rows.wills.remove(client)?;
         self.will_bytes -= kept.weight(client);
         if let Some(due) = kept.due {
@@ -146,7 +146,7 @@ impl CoreTables {
     }
 
     /// The one that has been due for the longest time.
-    pub(super) fn will_due_by(&self, time: Timestamp) -> Option<(ClientId, KeptWill)> {
+    pub(super) fn will_due_by(&self, time: Timestamp) -> Option<(ClientId, StoredWill)> {
         let (_, client) = self.due_wills.first().filter(|(due, _)| *due <= time)?;
         Some((client.clone(), self.will(client)?.clone()))
     }
@@ -173,7 +173,7 @@ impl CoreTables {
         {
             let delay_ms = u64::from(kept.will.delay_s) * 1_000;
             let due = Some(time.plus_millis(delay_ms));
-            self.set_will(client, KeptWill { due, ..kept });
+            self.set_will(client, StoredWill { due, ..kept });
         }
         self.change_session(client, |session| {
             if session.ends.is_none() {

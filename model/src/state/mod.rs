@@ -31,20 +31,20 @@ pub mod view;
 
 use std::collections::BTreeSet;
 
-pub use apply::groups::GroupStand;
-pub use session_scan::{Absentee, KeptSessions, Need, Straggler};
-pub use snapshot::chunk::ChunkCheck;
-pub(crate) use snapshot::chunk::{ChunkOrder, Kind};
+pub use apply::groups::GroupCursor;
+pub use session_scan::{LaggingSession, OfflineSession, RetentionNeed, SessionsSnapshot};
+pub use snapshot::chunk::ChunkValidator;
+pub(crate) use snapshot::chunk::{ChunkKind, ChunkOrder};
 pub use snapshot::restore::{RestoreError, RestoredView, RestoringView};
 pub(crate) use snapshot::writer::CHUNK_BYTES;
-pub use snapshot::writer::StateImage;
+pub use snapshot::writer::StateSnapshot;
 
-use crate::cluster::authority::Authority;
+use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::token::Token;
 use crate::ids::{Digest, NodeId, Origin, Revision, Timestamp, TokenId};
 use crate::limits::MAX_COMMANDS;
-use crate::mutant::{Mutant, Planted};
+use crate::mutant::{ActiveMutant, Mutant};
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::state::apply::execute::Execution;
@@ -70,7 +70,7 @@ pub struct ClusterState {
     /// Kept sessions that have begun in the entry that is being applied.
     sessions_begun: u64,
     hash_seed: u64,
-    planted: Planted,
+    planted: ActiveMutant,
 }
 
 /// How far the log was applied.
@@ -102,7 +102,7 @@ impl ClusterState {
             core,
             sessions_begun: 0,
             hash_seed,
-            planted: Planted::NOTHING,
+            planted: ActiveMutant::NOTHING,
         }
     }
 
@@ -123,12 +123,12 @@ impl ClusterState {
     }
 
     #[must_use]
-    pub fn with_planted(mut self, planted: Planted) -> Self {
+    pub fn with_planted(mut self, planted: ActiveMutant) -> Self {
         self.planted = planted;
         self
     }
 
-    pub fn planted(&self) -> Planted {
+    pub fn planted(&self) -> ActiveMutant {
         self.planted
     }
 
@@ -353,7 +353,7 @@ impl ClusterState {
     }
 
     /// By ascending serials: the last one signs, all are trusted.
-    pub fn authorities(&self) -> impl Iterator<Item = (u32, &Authority)> {
+    pub fn authorities(&self) -> impl Iterator<Item = (u32, &CertificateAuthority)> {
         let rows = self.core.rows.authorities.iter();
         rows.map(|(serial, authority)| (*serial, authority))
     }
@@ -365,8 +365,8 @@ impl ClusterState {
     }
 
     /// A copy of this moment, in constant time.
-    pub fn image(&self) -> StateImage {
-        StateImage::new(
+    pub fn image(&self) -> StateSnapshot {
+        StateSnapshot::new(
             self.progress,
             self.view.tables.clone(),
             self.core.rows.clone(),
@@ -374,8 +374,8 @@ impl ClusterState {
     }
 
     /// The same of the view alone, for a replicant to begin with.
-    pub fn view_image(&self) -> StateImage {
-        StateImage::of_view(self.progress, self.view.tables.clone())
+    pub fn view_image(&self) -> StateSnapshot {
+        StateSnapshot::of_view(self.progress, self.view.tables.clone())
     }
 
     /// Asserts the whole invariant of the state. Walks all of it.

@@ -4,9 +4,9 @@ use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::cluster::rules::{JoinRefusal, TokenRefusal};
-use crate::ids::{Epoch, Incarnation, MessageNumber, NodeId, Revision, Sequence, TokenId};
+use crate::ids::{Epoch, Incarnation, NodeId, Offset, Revision, Sequence, TokenId};
 use crate::limits::MAX_CORES;
-use crate::session::Entrance;
+use crate::session::SessionGrant;
 use crate::session::will::Will;
 use crate::state::change::Change;
 use crate::state::notice::Notice;
@@ -48,7 +48,7 @@ pub enum Reply {
         will: Will,
     },
     /// The claim of a client whose session the cluster keeps is granted.
-    Entered(#[rkyv(with = AsBox)] Entrance),
+    Entered(#[rkyv(with = AsBox)] SessionGrant),
     /// Another node serves the client, and was told to leave its session. The claimer is told when
     /// it has.
     Awaited,
@@ -58,7 +58,7 @@ pub enum Reply {
     },
     /// The messages are in the shard, at offsets below `end`.
     Appended {
-        end: MessageNumber,
+        end: Offset,
     },
 }
 
@@ -107,7 +107,7 @@ pub enum Rejection {
     #[error("the claim is held under another epoch")]
     ClaimLost { current: Option<Epoch> },
     #[error("{what} exceeds {limit}")]
-    TooLarge { what: Bound, limit: u64 },
+    TooLarge { what: CommandLimit, limit: u64 },
     #[error(
         "node {node} may still need the old certificate authority; it has joined, or has not \
          taken its new certificate"
@@ -129,7 +129,7 @@ pub enum Rejection {
 
 /// What a command can have too much of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Bound {
+pub enum CommandLimit {
     MemberAddresses,
     MemberAddress,
     MemberVersion,
@@ -180,7 +180,7 @@ pub enum RequestRejection {
     TooManyCommands { commands: u64, limit: u64 },
 }
 
-impl std::fmt::Display for Bound {
+impl std::fmt::Display for CommandLimit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::MemberAddresses => "the number of a member's addresses",

@@ -2,9 +2,9 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::cluster::authority::Authority;
+use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::ban::{Ban, BanSubject};
-use crate::cluster::candidate::Admission;
+use crate::cluster::candidate::JoinCredential;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::member::{Liveness, Member};
 use crate::cluster::token::Token;
@@ -13,8 +13,8 @@ use crate::message_log::UnreleasedId;
 use crate::retained::Retained;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::session::will::{KeptWill, Will};
-use crate::session::{KeptSession, KeptSubscription};
+use crate::session::will::{StoredWill, Will};
+use crate::session::{PersistentSession, PersistentSubscription};
 use crate::state::digest::RowHasher;
 use crate::state::reply::{Rejection, Replies, Reply};
 use crate::state::table::Schema;
@@ -259,15 +259,15 @@ impl Schema for Tokens {
 impl Schema for Authorities {
     const TAG: u8 = 10;
     type Key = u32;
-    type Value = Authority;
+    type Value = CertificateAuthority;
 
-    fn hash(serial: &u32, authority: &Authority, hasher: &mut RowHasher) {
+    fn hash(serial: &u32, authority: &CertificateAuthority, hasher: &mut RowHasher) {
         hasher.number(u64::from(*serial));
         hasher.bytes(&authority.certificate);
         hasher.bytes(authority.key.as_bytes());
     }
 
-    fn weight(_: &u32, authority: &Authority) -> usize {
+    fn weight(_: &u32, authority: &CertificateAuthority) -> usize {
         32 + authority.certificate.len() + authority.key.as_bytes().len()
     }
 }
@@ -295,16 +295,16 @@ impl Schema for Events {
 impl Schema for Wills {
     const TAG: u8 = 13;
     type Key = ClientId;
-    type Value = KeptWill;
+    type Value = StoredWill;
 
-    fn hash(client: &ClientId, kept: &KeptWill, hasher: &mut RowHasher) {
+    fn hash(client: &ClientId, kept: &StoredWill, hasher: &mut RowHasher) {
         hasher.text(client.as_str());
         hasher.number(kept.epoch.revision().get());
         hasher.optional(kept.due.map(|due| due.get()));
         hash_will(&kept.will, hasher);
     }
 
-    fn weight(client: &ClientId, kept: &KeptWill) -> usize {
+    fn weight(client: &ClientId, kept: &StoredWill) -> usize {
         kept.weight(client)
     }
 }
@@ -312,14 +312,14 @@ impl Schema for Wills {
 impl Schema for Sessions {
     const TAG: u8 = 16;
     type Key = ClientId;
-    type Value = KeptSession;
+    type Value = PersistentSession;
 
-    fn hash(client: &ClientId, kept: &KeptSession, hasher: &mut RowHasher) {
+    fn hash(client: &ClientId, kept: &PersistentSession, hasher: &mut RowHasher) {
         hasher.text(client.as_str());
         kept.hash(hasher);
     }
 
-    fn weight(client: &ClientId, kept: &KeptSession) -> usize {
+    fn weight(client: &ClientId, kept: &PersistentSession) -> usize {
         kept.weight(client)
     }
 }
@@ -328,11 +328,11 @@ impl Schema for Sessions {
 impl Schema for Subscriptions {
     const TAG: u8 = 17;
     type Key = (ClientId, TopicFilter);
-    type Value = KeptSubscription;
+    type Value = PersistentSubscription;
 
     fn hash(
         (client, filter): &(ClientId, TopicFilter),
-        kept: &KeptSubscription,
+        kept: &PersistentSubscription,
         hasher: &mut RowHasher,
     ) {
         hasher.text(client.as_str());
@@ -340,8 +340,8 @@ impl Schema for Subscriptions {
         kept.hash(hasher);
     }
 
-    fn weight((client, filter): &(ClientId, TopicFilter), _: &KeptSubscription) -> usize {
-        KeptSubscription::weight(client, filter)
+    fn weight((client, filter): &(ClientId, TopicFilter), _: &PersistentSubscription) -> usize {
+        PersistentSubscription::weight(client, filter)
     }
 }
 
@@ -408,11 +408,11 @@ fn hash_event(what: &EventKind, hasher: &mut RowHasher) {
     }
 }
 
-fn hash_admission(admission: Admission, hasher: &mut RowHasher) {
+fn hash_admission(admission: JoinCredential, hasher: &mut RowHasher) {
     let (tag, token) = match admission {
-        Admission::Token(id) => (0, id.get()),
-        Admission::Cookie => (1, 0),
-        Admission::Certificate => (2, 0),
+        JoinCredential::Token(id) => (0, id.get()),
+        JoinCredential::Cookie => (1, 0),
+        JoinCredential::Certificate => (2, 0),
     };
     hasher.number(tag);
     hasher.number(token);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ids::{NodeId, Timestamp};
 use crate::limits::MAX_SESSION_BYTES;
 use crate::session::client_id::ClientId;
-use crate::session::{KeptSession, KeptSubscription, is_for_group, is_logged};
+use crate::session::{PersistentSession, PersistentSubscription, is_for_group, is_logged};
 use crate::state::core_tables::CoreRows;
 use crate::topic::filter::TopicFilter;
 
@@ -65,14 +65,14 @@ impl SessionIndex {
         index
     }
 
-    pub(super) fn add_session(&mut self, client: &ClientId, kept: &KeptSession) {
+    pub(super) fn add_session(&mut self, client: &ClientId, kept: &PersistentSession) {
         self.bytes += kept.weight(client);
         if let Some(ends) = kept.ends {
             self.ending.insert((ends, client.clone()));
         }
     }
 
-    pub(super) fn remove_session(&mut self, client: &ClientId, kept: &KeptSession) {
+    pub(super) fn remove_session(&mut self, client: &ClientId, kept: &PersistentSession) {
         self.bytes -= kept.weight(client);
         if let Some(ends) = kept.ends {
             self.ending.remove(&(ends, client.clone()));
@@ -80,11 +80,11 @@ impl SessionIndex {
     }
 
     pub(super) fn add_subscription(&mut self, client: &ClientId, filter: &TopicFilter) {
-        self.bytes += KeptSubscription::weight(client, filter);
+        self.bytes += PersistentSubscription::weight(client, filter);
     }
 
     pub(super) fn remove_subscription(&mut self, client: &ClientId, filter: &TopicFilter) {
-        self.bytes -= KeptSubscription::weight(client, filter);
+        self.bytes -= PersistentSubscription::weight(client, filter);
     }
 
     pub(super) const fn has_room_for(&self, bytes: usize) -> bool {

@@ -3,51 +3,51 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::ids::{Epoch, MessageNumber, Revision, SessionId};
+use crate::ids::{Epoch, Offset, Revision, SessionId};
 use crate::protocol::control::SessionReport;
 use crate::session::client_id::ClientId;
-use crate::session::{KeptSession, KeptSubscription, Position, is_logged};
+use crate::session::{Cursor, PersistentSession, PersistentSubscription, is_logged};
 use crate::state::schema::{Sessions, Subscriptions};
 use crate::state::table::Table;
 use crate::topic::filter::TopicFilter;
 
 /// A session that keeps messages in the log.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Straggler {
+pub struct LaggingSession {
     pub client: ClientId,
     /// Of its last claim.
     pub epoch: Epoch,
-    pub next: MessageNumber,
+    pub next: Offset,
     /// What it wants of the log, and since when.
     pub filters: Vec<(TopicFilter, Revision)>,
 }
 
 /// A session whose client is away.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Absentee {
+pub struct OfflineSession {
     pub client: ClientId,
     /// Of its last claim.
     pub epoch: Epoch,
-    pub need: Need,
+    pub need: RetentionNeed,
 }
 
 /// What a session needs of the message log.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Need {
+pub struct RetentionNeed {
     /// The first message of each shard that it may need.
-    pub next: Vec<MessageNumber>,
+    pub next: Vec<Offset>,
     /// What it wants, and since when.
     pub filters: Vec<(TopicFilter, Revision)>,
 }
 
 /// A copy that took no time to make.
 #[derive(Debug)]
-pub struct KeptSessions {
+pub struct SessionsSnapshot {
     pub(super) sessions: Table<Sessions>,
     pub(super) subscriptions: Table<Subscriptions>,
 }
 
-impl KeptSessions {
+impl SessionsSnapshot {
     /// Which of them there still are.
     pub fn remaining(&self, ids: &BTreeSet<SessionId>) -> BTreeSet<SessionId> {
         if ids.is_empty() {
@@ -58,7 +58,7 @@ impl KeptSessions {
     }
 
     /// How far each of them is in each shard of the log.
-    pub fn cursors(&self) -> impl Iterator<Item = (SessionId, Position)> + '_ {
+    pub fn cursors(&self) -> impl Iterator<Item = (SessionId, Cursor)> + '_ {
         let sessions = self.sessions.iter();
         sessions.flat_map(|(_, session)| {
             let positions = session.positions.iter();
@@ -78,7 +78,7 @@ impl KeptSessions {
     }
 
     /// Those with the most messages before them, `held` being those of each shard.
-    pub fn neediest(&self, held: &[Range<MessageNumber>], most: usize) -> Vec<ClientId> {
+    pub fn neediest(&self, held: &[Range<Offset>], most: usize) -> Vec<ClientId> {
         let readers = self.readers().collect::<BTreeSet<_>>().into_iter();
         let mut needs: Vec<(u64, &ClientId)> = readers
             .map(|client| (self.behind(client, held), client))
@@ -88,7 +88,7 @@ impl KeptSessions {
         needs.map(|(_, client)| client.clone()).collect()
     }
 
-    fn behind(&self, client: &ClientId, held: &[Range<MessageNumber>]) -> u64 {
+    fn behind(&self, client: &ClientId, held: &[Range<Offset>]) -> u64 {
         let session = self.sessions.get(client);
         let positions = session.into_iter().flat_map(|it| it.positions.iter());
         let behind = positions.map(|position| {
@@ -105,7 +105,7 @@ impl KeptSessions {
     pub fn report(
         &self,
         client: &ClientId,
-        held: &[Range<MessageNumber>],
+        held: &[Range<Offset>],
         most_filters: usize,
     ) -> Option<SessionReport> {
         let session = self.sessions.get(client)?;
@@ -135,16 +135,16 @@ impl KeptSessions {
 
     /// What a session wants of each shard of the log, and from where on. Nothing if it has no
     /// subscriptions for it.
-    pub fn need_of(&self, client: &ClientId, shards: usize) -> Option<Need> {
+    pub fn need_of(&self, client: &ClientId, shards: usize) -> Option<RetentionNeed> {
         let session = self.sessions.get(client)?;
-        let mut next = vec![MessageNumber::default(); shards];
+        let mut next = vec![Offset::default(); shards];
         for position in session.positions.iter() {
             if let Some(next) = next.get_mut(usize::from(position.shard)) {
                 *next = position.next;
             }
         }
         let filters: Vec<_> = self.logged_filters(client).collect();
-        (!filters.is_empty()).then_some(Need { next, filters })
+        (!filters.is_empty()).then_some(RetentionNeed { next, filters })
     }
 
     /// Of so many sessions from that one on, those without a client that have more than `least`
@@ -153,9 +153,9 @@ impl KeptSessions {
     pub fn absentees(
         &self,
         from: &ClientId,
-        held: &[Range<MessageNumber>],
+        held: &[Range<Offset>],
         (least, most): (u64, usize),
-    ) -> (Vec<Absentee>, Option<ClientId>) {
+    ) -> (Vec<OfflineSession>, Option<ClientId>) {
         let mut rows = self.sessions.range(from.clone()..);
         let absentees = rows.by_ref().take(most).filter_map(|(client, session)| {
             session.ends?;
@@ -165,7 +165,7 @@ impl KeptSessions {
             if is_half_way || !is_behind {
                 return None;
             }
-            Some(Absentee {
+            Some(OfflineSession {
                 client: client.clone(),
                 epoch: session.epoch,
                 need: self.need_of(client, held.len())?,
@@ -187,7 +187,7 @@ impl KeptSessions {
     fn subscriptions_of<'a>(
         &'a self,
         client: &'a ClientId,
-    ) -> impl Iterator<Item = (&'a TopicFilter, &'a KeptSubscription)> {
+    ) -> impl Iterator<Item = (&'a TopicFilter, &'a PersistentSubscription)> {
         let from = (client.clone(), TopicFilter::least());
         let rows = self.subscriptions.range(from..);
         let rows = rows.take_while(move |((of, _), _)| of == client);
@@ -195,12 +195,12 @@ impl KeptSessions {
     }
 
     /// The first message of a shard that a session may still need, and whose session that is.
-    pub fn slowest(&self, shard: u8) -> Option<(MessageNumber, &ClientId)> {
-        let mut slowest: Option<(MessageNumber, &ClientId)> = None;
+    pub fn slowest(&self, shard: u8) -> Option<(Offset, &ClientId)> {
+        let mut slowest: Option<(Offset, &ClientId)> = None;
         for (client, session) in self.sessions.iter() {
             let mut positions = session.positions.iter();
             let known = positions.find(|position| position.shard == shard);
-            let next = known.map_or_else(MessageNumber::default, |it| it.next);
+            let next = known.map_or_else(Offset::default, |it| it.next);
             // Few are slower than all before them, so few are asked what they want.
             if slowest.is_none_or(|(least, _)| next < least) && self.is_reader(client) {
                 slowest = Some((next, client));
@@ -221,10 +221,10 @@ impl KeptSessions {
     pub fn far_behind(
         &self,
         shard: u8,
-        end: MessageNumber,
+        end: Offset,
         (far, most): (u64, usize),
-        is_open: impl Fn(&ClientId, (Epoch, MessageNumber)) -> bool,
-    ) -> Vec<Straggler> {
+        is_open: impl Fn(&ClientId, (Epoch, Offset)) -> bool,
+    ) -> Vec<LaggingSession> {
         self.stragglers(shard, most, |client, session, position| {
             let is_free = session.ends.is_some() && position.received.is_empty();
             let is_far = end.get().saturating_sub(position.next.get()) >= far;
@@ -233,7 +233,7 @@ impl KeptSessions {
     }
 
     /// So many of those that are not past all messages before that one, the furthest behind first.
-    pub fn before(&self, shard: u8, end: MessageNumber, most: usize) -> Vec<Straggler> {
+    pub fn before(&self, shard: u8, end: Offset, most: usize) -> Vec<LaggingSession> {
         self.stragglers(shard, most, |_, _, position| position.next < end)
     }
 
@@ -241,8 +241,8 @@ impl KeptSessions {
         &self,
         shard: u8,
         most: usize,
-        is_asked_for: impl Fn(&ClientId, &KeptSession, &Position) -> bool,
-    ) -> Vec<Straggler> {
+        is_asked_for: impl Fn(&ClientId, &PersistentSession, &Cursor) -> bool,
+    ) -> Vec<LaggingSession> {
         let positions = self.sessions.iter().filter_map(|(client, session)| {
             let mut positions = session.positions.iter();
             let position = positions.find(|it| it.shard == shard)?;
@@ -252,15 +252,17 @@ impl KeptSessions {
                 session.epoch,
             ))
         });
-        let mut behind: Vec<(MessageNumber, &ClientId, Epoch)> = positions.collect();
+        let mut behind: Vec<(Offset, &ClientId, Epoch)> = positions.collect();
         behind.sort_unstable();
         behind.truncate(most);
-        let stragglers = behind.into_iter().map(|(next, client, epoch)| Straggler {
-            client: client.clone(),
-            epoch,
-            next,
-            filters: self.logged_filters(client).collect(),
-        });
+        let stragglers = behind
+            .into_iter()
+            .map(|(next, client, epoch)| LaggingSession {
+                client: client.clone(),
+                epoch,
+                next,
+                filters: self.logged_filters(client).collect(),
+            });
         stragglers.collect()
     }
 

@@ -15,12 +15,12 @@ use crate::cluster::member::Liveness;
 use crate::cluster::rules::JoinRefusal;
 use crate::ids::{ClusterId, Incarnation, Sequence};
 use crate::limits;
-use crate::retained::RetainedBound;
+use crate::retained::RetainedQuota;
 use crate::routing::route_index::Target;
 use crate::samples::{candidate, member};
 use crate::state::change::Change;
 use crate::state::command::Command;
-use crate::state::reply::{Bound, Rejection, Reply};
+use crate::state::reply::{CommandLimit, Rejection, Reply};
 use crate::state::tests::harness::{
     Cluster, claim, client, down, filter, join, origin, retain, route, up,
 };
@@ -309,7 +309,7 @@ fn retained_messages_keep_to_the_bound_of_who_proposes_them() {
         let Command::Retain { topic, message, .. } = retain(topic, size) else {
             unreachable!()
         };
-        let within = RetainedBound { messages, bytes };
+        let within = RetainedQuota { messages, bytes };
         let command = Command::Retain {
             topic,
             message,
@@ -324,11 +324,11 @@ fn retained_messages_keep_to_the_bound_of_who_proposes_them() {
     // A topic of one letter and 35 bytes weigh 100.
     assert_eq!(propose("a", 35, 2, 300), None);
     assert_eq!(propose("b", 35, 2, 300), None);
-    let too_many = Some((Bound::RetainedMessages, 2));
+    let too_many = Some((CommandLimit::RetainedMessages, 2));
     assert_eq!(propose("c", 0, 2, 300), too_many);
     // One in the place of another.
     assert_eq!(propose("a", 135, 2, 300), None);
-    let too_much = Some((Bound::RetainedTotal, 300));
+    let too_much = Some((CommandLimit::RetainedTotal, 300));
     assert_eq!(propose("a", 136, 2, 300), too_much);
     assert_eq!(propose("c", 0, 3, 300), too_much);
     assert_eq!(propose("b", 0, 0, 300), None);

@@ -11,15 +11,15 @@ use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::member::Member;
 use crate::ids::{Digest, Incarnation, NodeId, Revision, Timestamp};
 use crate::limits::{MAX_RETAINED_BYTES, MAX_RETAINED_PAYLOAD_BYTES, MAX_ROUTE_BYTES};
-use crate::retained::scan::{self, RetainedLook};
+use crate::retained::scan::{self, ScanResult};
 use crate::retained::totals::RetainedTotals;
-use crate::retained::{self, Retained, RetainedBound};
+use crate::retained::{self, Retained, RetainedQuota};
 use crate::routing::route_index::{RouteIndex, Target};
 use crate::routing::route_list::RouteList;
 use crate::routing::route_table::{RouteTable, route_weight};
 use crate::state::change::Change;
 use crate::state::digest::RowHasher;
-use crate::state::reply::Bound;
+use crate::state::reply::CommandLimit;
 use crate::state::schema::{Bans, Members, RetainedMessages, RouteKey, Settings};
 use crate::state::table::Table;
 use crate::topic::filter::TopicFilter;
@@ -283,7 +283,7 @@ impl ClusterView {
         after: Option<&TopicName>,
         limit: usize,
         found: impl FnMut(&TopicName, &Retained) -> bool,
-    ) -> RetainedLook {
+    ) -> ScanResult {
         scan::scan(&self.tables.retained, filter, after, limit, found)
     }
 
@@ -297,21 +297,21 @@ impl ClusterView {
         &self,
         topic: &TopicName,
         message: &retained::Message,
-        within: RetainedBound,
-    ) -> Result<(), (Bound, u64)> {
+        within: RetainedQuota,
+    ) -> Result<(), (CommandLimit, u64)> {
         if message.bytes() > MAX_RETAINED_PAYLOAD_BYTES {
             let limit = MAX_RETAINED_PAYLOAD_BYTES as u64;
-            return Err((Bound::RetainedMessage, limit));
+            return Err((CommandLimit::RetainedMessage, limit));
         }
         let replaced = self.retained(topic).map(|old| old.weight(topic));
         let messages = u64::from(within.messages);
         if replaced.is_none() && self.retained_count() as u64 >= messages {
-            return Err((Bound::RetainedMessages, messages));
+            return Err((CommandLimit::RetainedMessages, messages));
         }
         let bytes = within.bytes.min(MAX_RETAINED_BYTES);
         let rest = self.retained_bytes() - replaced.unwrap_or(0);
         if rest + retained::row_weight(topic, message) > bytes {
-            return Err((Bound::RetainedTotal, bytes));
+            return Err((CommandLimit::RetainedTotal, bytes));
         }
         Ok(())
     }

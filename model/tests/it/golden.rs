@@ -11,16 +11,16 @@ use std::path::PathBuf;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
-use quorate_model::cluster::candidate::{Admission, Candidate};
+use quorate_model::cluster::candidate::{Candidate, JoinCredential};
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
     ClusterId, Digest, Epoch, Incarnation, NodeId, Origin, Revision, Sequence, Timestamp, TokenId,
 };
-use quorate_model::protocol::feed::{self, FeedAnswer, FeedRequest, Follow, Steps};
+use quorate_model::protocol::feed::{self, FeedPoll, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
-use quorate_model::retained::{Message, QoS, RetainedBound};
+use quorate_model::retained::{Message, QoS, RetainedQuota};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
@@ -62,7 +62,7 @@ fn member(id: u64, roles: Roles) -> Member {
     }
 }
 
-fn join(id: u64, roles: Roles, admission: Admission) -> Command {
+fn join(id: u64, roles: Roles, admission: JoinCredential) -> Command {
     let Member {
         id,
         name,
@@ -108,9 +108,9 @@ fn securing() -> Vec<Command> {
         create(id, TokenRole::Core),
         create(other, TokenRole::Replicant),
         create(TokenId::new(3), TokenRole::Replicant),
-        join(5, Roles::Both, Admission::Token(id)),
-        join(6, Roles::Replicant, Admission::Token(other)),
-        join(7, Roles::Core, Admission::Token(id)),
+        join(5, Roles::Both, JoinCredential::Token(id)),
+        join(6, Roles::Replicant, JoinCredential::Token(other)),
+        join(7, Roles::Core, JoinCredential::Token(id)),
         Command::RevokeToken {
             id: TokenId::new(3),
         },
@@ -162,8 +162,8 @@ fn batch() -> Batch {
             name: ClusterName::new("quorate").unwrap(),
             founders,
         },
-        join(3, Roles::Replicant, Admission::Cookie),
-        join(4, Roles::Core, Admission::Certificate),
+        join(3, Roles::Replicant, JoinCredential::Cookie),
+        join(4, Roles::Core, JoinCredential::Certificate),
         Command::MemberUp {
             incarnation: Incarnation::new(1),
             addresses: vec!["10.0.0.9:4370".into()],
@@ -184,7 +184,7 @@ fn batch() -> Batch {
             node: NodeId::new(1),
             asked_by: NodeId::new(3),
         },
-        join(2, Roles::Both, Admission::Certificate),
+        join(2, Roles::Both, JoinCredential::Certificate),
     ];
     let data = vec![
         Command::AddRoute {
@@ -211,7 +211,7 @@ fn batch() -> Batch {
         Command::Retain {
             topic,
             message,
-            within: RetainedBound {
+            within: RetainedQuota {
                 messages: 1_000_000,
                 bytes: 1_000_000_000,
             },
@@ -314,7 +314,7 @@ fn digests_v1() {
 
 #[test]
 fn feed_v1() {
-    let follow = FeedRequest::Follow(Follow {
+    let follow = FeedRequest::Follow(FeedPoll {
         after: Revision::new(17),
         chain: Digest::new(5),
         offset: 3,
@@ -325,7 +325,7 @@ fn feed_v1() {
     let golden = assert_golden("follow.v1.bin", &follow.encode());
     assert_eq!(FeedRequest::decode(&golden), Ok(follow));
     let changes = vec![Change::MemberSet(member(4, Roles::Replicant))];
-    let steps = FeedAnswer::Steps(Steps {
+    let steps = FeedResponse::Steps(FeedUpdate {
         revision: Revision::new(18),
         chain: Digest::new(6),
         digest: Some(Digest::new(7)),
@@ -340,7 +340,7 @@ fn feed_v1() {
         leased: Some(98),
     });
     let golden = assert_golden("steps.v1.bin", &steps.encode());
-    assert_eq!(FeedAnswer::decode(&golden), Ok(steps));
+    assert_eq!(FeedResponse::decode(&golden), Ok(steps));
     assert_eq!(
         feed::decode_changes(&feed::encode_changes(&changes)),
         Ok(changes)

@@ -3,7 +3,7 @@ use super::error::{DecodeError, Malformed};
 use super::property::{Properties, Property, PropertySet, id};
 use super::reader::Reader;
 use super::writer::write_counted;
-use crate::packet::{ConnAck, Diagnostics, Offer};
+use crate::packet::{ConnAck, Diagnostics, ServerCapabilities};
 use crate::reason::ReasonCode;
 use crate::version::Version;
 
@@ -64,7 +64,7 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<ConnAck<'a>
     let mut connack = ConnAck {
         session_present: flags & SESSION_PRESENT != 0,
         reason,
-        offer: Offer::default(),
+        offer: ServerCapabilities::default(),
         diagnostics: Diagnostics::default(),
     };
     if version.is_5() {
@@ -139,13 +139,13 @@ pub(super) fn encode(version: Version, connack: &ConnAck<'_>, out: &mut Vec<u8>)
     });
 }
 
-fn write_offer(offer: &Offer<'_>, out: &mut Vec<u8>) {
+fn write_offer(offer: &ServerCapabilities<'_>, out: &mut Vec<u8>) {
     let unless_default = |given: bool, property| (!given).then_some(property);
     let properties = [
         offer.session_expiry_s.map(Property::SessionExpiry),
         offer.receive_maximum.map(Property::ReceiveMaximum),
         unless_default(
-            offer.maximum_qos == Offer::default().maximum_qos,
+            offer.maximum_qos == ServerCapabilities::default().maximum_qos,
             Property::MaximumQoS(offer.maximum_qos),
         ),
         unless_default(offer.retain_available, Property::RetainAvailable(false)),

@@ -9,13 +9,13 @@ use crate::reason::ReasonCode;
 pub struct ConnAck<'a> {
     pub session_present: bool,
     pub reason: ReasonCode,
-    pub offer: Offer<'a>,
+    pub offer: ServerCapabilities<'a>,
     pub diagnostics: Diagnostics<'a>,
 }
 
 /// What a server grants and takes; without a word about it, the default holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Offer<'a> {
+pub struct ServerCapabilities<'a> {
     pub session_expiry_s: Option<u32>,
     pub receive_maximum: Option<NonZeroU16>,
     pub maximum_qos: QoS,
@@ -33,7 +33,7 @@ pub struct Offer<'a> {
     pub auth_data: Option<&'a [u8]>,
 }
 
-impl Default for Offer<'_> {
+impl Default for ServerCapabilities<'_> {
     fn default() -> Self {
         Self {
             session_expiry_s: None,
@@ -61,7 +61,7 @@ impl ConnAck<'_> {
         Self {
             session_present: false,
             reason,
-            offer: Offer::default(),
+            offer: ServerCapabilities::default(),
             diagnostics: Diagnostics::default(),
         }
     }

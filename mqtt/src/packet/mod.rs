@@ -13,7 +13,7 @@ mod unsubscribe;
 
 pub use acknowledgement::Acknowledgement;
 pub use auth::Auth;
-pub use connack::{ConnAck, Offer};
+pub use connack::{ConnAck, ServerCapabilities};
 pub use connect::{Connect, LastWill};
 pub use disconnect::Disconnect;
 pub use publish::{Publish, PublishProperties};

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use quorate_model::stable_hash::ClientMark;
+use quorate_model::stable_hash::ClientHash;
 
 use super::ack_order::AckWindow;
 use super::outbox::Outbox;
-use super::output::{Farewell, Output};
+use super::output::{DisconnectReason, Output};
 use super::timers::{Timer, Timers};
 use super::{Phase, Session};
 use crate::message::Message;
-use crate::moment::Moment;
+use crate::moment::MonotonicTime;
 use crate::packet::{Diagnostics, Disconnect, Packet};
 use crate::reason::ReasonCode;
 
@@ -30,8 +30,8 @@ impl Session {
 
     pub(super) fn on_disconnect(
         &mut self,
-        now: Moment,
-        farewell: &Farewell<'_>,
+        now: MonotonicTime,
+        farewell: &DisconnectReason<'_>,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
         if self.phase == Phase::Detached {
@@ -77,7 +77,7 @@ impl Session {
         Output::Close(reason)
     }
 
-    pub(super) fn on_closed(&mut self, now: Moment) -> Output<'static> {
+    pub(super) fn on_closed(&mut self, now: MonotonicTime) -> Output<'static> {
         assert!(self.is_attached(), "there is no connection to be closed");
         self.undecided = 0;
         self.acks = AckWindow::default();
@@ -94,7 +94,7 @@ impl Session {
         self.become_detached(now)
     }
 
-    fn become_detached(&mut self, now: Moment) -> Output<'static> {
+    fn become_detached(&mut self, now: MonotonicTime) -> Output<'static> {
         self.phase = Phase::Detached;
         self.timers = Timers::new();
         if self.session_expiry_s != FOR_EVER {
@@ -117,7 +117,7 @@ impl Session {
     }
 
     /// The session is over, and its will is due whatever its delay.
-    pub(super) fn end(&mut self, now: Moment) -> Output<'static> {
+    pub(super) fn end(&mut self, now: MonotonicTime) -> Output<'static> {
         let outbound = self.outbound.as_mut();
         let orphans = outbound.map(|outbound| outbound.take_orphans(true));
         Output::Ended {
@@ -131,14 +131,14 @@ impl Session {
     ///
     /// # Panics
     /// If the session has a connection.
-    pub fn discard(&mut self, now: Moment) -> Output<'static> {
+    pub fn discard(&mut self, now: MonotonicTime) -> Output<'static> {
         assert!(!self.is_attached(), "the session is in use");
         self.end(now)
     }
 
-    pub(super) fn take_will(&mut self, now: Moment) -> Option<Arc<Message>> {
+    pub(super) fn take_will(&mut self, now: MonotonicTime) -> Option<Arc<Message>> {
         self.timers.stop(Timer::WillDelay);
         let will = self.will.take()?;
-        Some(Arc::new(will.publish(now, ClientMark::of(&self.client_id))))
+        Some(Arc::new(will.publish(now, ClientHash::of(&self.client_id))))
     }
 }

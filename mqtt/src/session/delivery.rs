@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use quorate_model::retained::QoS;
 
-use super::loan::Loan;
-use super::log_progress::LogPlace;
+use super::loan::DeliveryLease;
+use super::log_progress::LogPosition;
 use super::subscription_ids::SubscriptionIdList;
-use crate::message::{Message, Passing};
-use crate::moment::Moment;
+use crate::message::{Message, MessageRef};
+use crate::moment::MonotonicTime;
 
 /// A group of subscribers that share messages: whoever goes leaves its messages to
 /// the others.
@@ -19,24 +19,24 @@ pub struct GroupNumber(pub NonZeroU64);
 /// A message, and how a subscriber gets it.
 #[derive(Clone, Copy, Debug)]
 pub struct Delivery<'a> {
-    pub message: &'a Passing<'a>,
+    pub message: &'a MessageRef<'a>,
     /// The lower of the message's and the subscription's.
     pub qos: QoS,
     pub retain: bool,
     pub subscription_ids: &'a [NonZeroU32],
     pub group: Option<GroupNumber>,
     /// Where it is in the message log, if it comes out of there.
-    pub place: Option<LogPlace>,
+    pub place: Option<LogPosition>,
     /// The same for one that a group shares.
-    pub loan: Option<&'a Arc<Loan>>,
+    pub loan: Option<&'a Arc<DeliveryLease>>,
     /// Another node may have sent it before.
     pub is_repeated: bool,
 }
 
 impl Delivery<'_> {
-    pub(super) fn expires(&self) -> Moment {
+    pub(super) fn expires(&self) -> MonotonicTime {
         match may_have_begun(self.qos, self.is_repeated) {
-            true => Moment::NEVER,
+            true => MonotonicTime::NEVER,
             false => self.message.traits.expires,
         }
     }
@@ -50,7 +50,7 @@ fn may_have_begun(qos: QoS, is_repeated: bool) -> bool {
 
 /// What became of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delivered {
+pub enum DeliveryOutcome {
     Sent,
     Queued,
     /// The session has it already.
@@ -73,26 +73,26 @@ pub enum DropReason {
 
 /// A message that waits for its receiver or for its receiver's answer.
 #[derive(Clone, Debug)]
-pub(super) struct Kept {
+pub(super) struct OutboundMessage {
     /// None where it can never be sent again: the session ends with the connection.
     pub(super) message: Option<Arc<Message>>,
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) subscription_ids: SubscriptionIdList,
     pub(super) group: Option<GroupNumber>,
-    pub(super) place: Option<LogPlace>,
-    pub(super) loan: Option<Arc<Loan>>,
+    pub(super) place: Option<LogPosition>,
+    pub(super) loan: Option<Arc<DeliveryLease>>,
     pub(super) is_repeated: bool,
 }
 
 /// A message of a shared subscription whose receiver is gone.
 #[derive(Clone, Debug)]
-pub struct Orphan {
+pub struct Redispatch {
     pub group: GroupNumber,
     pub message: Arc<Message>,
 }
 
-impl Kept {
+impl OutboundMessage {
     pub(super) fn new(delivery: &Delivery<'_>, keep_message: bool) -> Self {
         let mut kept = Self {
             message: None,
@@ -112,7 +112,7 @@ impl Kept {
     }
 
     /// What is left of a message of the log that its receiver has.
-    pub(super) const fn released(place: LogPlace) -> Self {
+    pub(super) const fn released(place: LogPosition) -> Self {
         Self {
             message: None,
             qos: QoS::ExactlyOnce,
@@ -151,18 +151,18 @@ impl Kept {
         message.map_or(0, |message| message.weight()) + self.subscription_ids.weight()
     }
 
-    pub(super) fn expires(&self) -> Moment {
+    pub(super) fn expires(&self) -> MonotonicTime {
         let message = self.message.as_ref();
         let message = message.filter(|_| !may_have_begun(self.qos, self.is_repeated));
-        message.map_or(Moment::NEVER, |message| message.traits().expires)
+        message.map_or(MonotonicTime::NEVER, |message| message.traits().expires)
     }
 
     /// What was lent comes back by itself.
-    pub(super) fn into_orphan(self) -> Option<Orphan> {
+    pub(super) fn into_orphan(self) -> Option<Redispatch> {
         if self.loan.is_some() {
             return None;
         }
-        Some(Orphan {
+        Some(Redispatch {
             group: self.group?,
             message: self.message?,
         })

@@ -12,9 +12,9 @@ use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 
 use super::ack_order::{Ack, AckSlot};
-use super::inbound::{Fate, Release};
+use super::inbound::{Qos2State, Release};
 use super::outbox::Outbox;
-use super::output::{Accepted, Arrival, Output, Ticket};
+use super::output::{Accepted, AckToken, InboundPublish, Output};
 use super::{Context, Phase, Session};
 use crate::limits::Limits;
 use crate::packet::{Acknowledgement, Auth, Disconnect, Packet, Publish, Subscribe, Unsubscribe};
@@ -160,12 +160,12 @@ impl Session {
             && let Some(fate) = inbound.repeat(packet_id, &mut self.acks)
         {
             match fate {
-                Fate::Undecided => {}
-                Fate::Decided => {
+                Qos2State::Undecided => {}
+                Qos2State::Decided => {
                     let slot = self.acks.reserve();
                     self.answer(ticket, slot, ReasonCode::Success, outbox);
                 }
-                Fate::HandedOut | Fate::Elsewhere => {
+                Qos2State::HandedOut | Qos2State::Elsewhere => {
                     return self.arrival(publish, aliased_topic, Some(ticket), true, outbox);
                 }
             }
@@ -189,8 +189,8 @@ impl Session {
         self.arrival(publish, aliased_topic, Some(ticket), false, outbox)
     }
 
-    const fn ticket(&self, packet_id: PacketId, qos: QoS) -> Ticket {
-        Ticket {
+    const fn ticket(&self, packet_id: PacketId, qos: QoS) -> AckToken {
+        AckToken {
             packet_id,
             qos,
             connection: self.connection,
@@ -202,7 +202,7 @@ impl Session {
         &mut self,
         publish: Publish<'a>,
         aliased_topic: Option<Arc<str>>,
-        ticket: Option<Ticket>,
+        ticket: Option<AckToken>,
         was_handed_out: bool,
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
@@ -210,7 +210,7 @@ impl Session {
             let why = "the payload is said to be text and is no UTF-8";
             return self.refuse(ReasonCode::PayloadFormatInvalid, why, outbox);
         }
-        Output::Publish(Arrival {
+        Output::Publish(InboundPublish {
             publish,
             aliased_topic,
             ticket,
@@ -229,7 +229,7 @@ impl Session {
 
     pub(super) fn on_verdict(
         &mut self,
-        ticket: Ticket,
+        ticket: AckToken,
         verdict: Result<Accepted, ReasonCode>,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
@@ -262,7 +262,7 @@ impl Session {
     /// The message is with its receivers, and no later subscriber will get it.
     pub(super) fn on_not_kept(
         &mut self,
-        ticket: Ticket,
+        ticket: AckToken,
         reason: ReasonCode,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
@@ -284,7 +284,7 @@ impl Session {
     /// Sends the ack and those that waited for it, or buffers it behind an earlier publish.
     fn answer(
         &mut self,
-        ticket: Ticket,
+        ticket: AckToken,
         slot: AckSlot,
         reason: ReasonCode,
         outbox: &mut impl Outbox,
@@ -383,7 +383,7 @@ impl Session {
     /// Over another connection, the client asks again.
     pub(super) fn on_released(
         &mut self,
-        ticket: Ticket,
+        ticket: AckToken,
         reason: ReasonCode,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {

@@ -31,7 +31,7 @@ pub(super) struct Inbound {
 
 #[derive(Clone, Copy, Debug)]
 struct Taken {
-    fate: Fate,
+    fate: Qos2State,
     /// Its PUBLISH came over this connection, so it waits for an answer there and
     /// takes a place in the quota.
     counts: bool,
@@ -41,7 +41,7 @@ struct Taken {
 
 /// What has become of a message of QoS 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Qos2State {
     /// Nobody has decided about it yet.
     Undecided,
     Decided,
@@ -78,15 +78,15 @@ impl Inbound {
 
     /// Takes note that a message came again. None if it is a new one, else what had become
     /// of it; one that was handed out is undecided again.
-    pub(super) fn repeat(&mut self, id: PacketId, acks: &mut AckWindow) -> Option<Fate> {
+    pub(super) fn repeat(&mut self, id: PacketId, acks: &mut AckWindow) -> Option<Qos2State> {
         let taken = self.unreleased.get_mut(&id)?;
         self.counting += usize::from(!taken.counts);
         taken.counts = true;
         let fate = taken.fate;
-        if matches!(fate, Fate::HandedOut | Fate::Elsewhere) {
-            taken.fate = Fate::Undecided;
+        if matches!(fate, Qos2State::HandedOut | Qos2State::Elsewhere) {
+            taken.fate = Qos2State::Undecided;
         }
-        if taken.fate == Fate::Undecided && taken.slot.is_none() {
+        if taken.fate == Qos2State::Undecided && taken.slot.is_none() {
             taken.slot = Some(acks.reserve());
         }
         Some(fate)
@@ -94,7 +94,7 @@ impl Inbound {
 
     pub(super) fn take(&mut self, id: PacketId, slot: AckSlot) {
         let taken = Taken {
-            fate: Fate::Undecided,
+            fate: Qos2State::Undecided,
             counts: true,
             slot: Some(slot),
         };
@@ -109,7 +109,7 @@ impl Inbound {
         let taken = self.unreleased.get_mut(&id)?;
         let slot = taken.slot.take();
         match is_accepted {
-            true => taken.fate = Fate::Decided,
+            true => taken.fate = Qos2State::Decided,
             // The client may use the id for another message at once.
             false => self.remove(id),
         }
@@ -119,14 +119,14 @@ impl Inbound {
     /// Prevents a retransmission from being delivered again. Returns the slot like `decide`.
     pub(super) fn note_handed_out(&mut self, id: PacketId) -> Option<AckSlot> {
         let taken = self.unreleased.get_mut(&id)?;
-        taken.fate = Fate::HandedOut;
+        taken.fate = Qos2State::HandedOut;
         taken.slot.take()
     }
 
     /// An error PUBREC was sent, so the client may reuse the ID for a new message.
     pub(super) fn on_refusal_sent(&mut self, id: PacketId) {
         let taken = self.unreleased.get(&id);
-        if taken.is_some_and(|taken| taken.fate == Fate::HandedOut) {
+        if taken.is_some_and(|taken| taken.fate == Qos2State::HandedOut) {
             self.remove(id);
         }
     }
@@ -134,7 +134,7 @@ impl Inbound {
     pub(super) fn release(&mut self, id: PacketId) -> Release {
         match self.unreleased.get(&id) {
             None => Release::Unknown,
-            Some(taken) if matches!(taken.fate, Fate::Undecided | Fate::HandedOut) => {
+            Some(taken) if matches!(taken.fate, Qos2State::Undecided | Qos2State::HandedOut) => {
                 Release::TooEarly
             }
             Some(_) => {
@@ -147,7 +147,7 @@ impl Inbound {
     /// The client has sent it to another node.
     pub(super) fn resume(&mut self, id: PacketId) {
         let taken = Taken {
-            fate: Fate::Elsewhere,
+            fate: Qos2State::Elsewhere,
             counts: false,
             slot: None,
         };
@@ -157,13 +157,13 @@ impl Inbound {
     /// What its client has not released, without what is on its way to the receivers.
     pub(super) fn taken(&self) -> impl Iterator<Item = PacketId> {
         let taken = self.unreleased.iter();
-        let taken = taken.filter(|(_, it)| it.fate != Fate::Undecided);
+        let taken = taken.filter(|(_, it)| it.fate != Qos2State::Undecided);
         taken.map(|(id, _)| *id)
     }
 
     pub(super) fn has_undecided(&self) -> bool {
         let mut taken = self.unreleased.values();
-        taken.any(|it| it.fate == Fate::Undecided)
+        taken.any(|it| it.fate == Qos2State::Undecided)
     }
 
     /// Messages that this connection has seen and that were not released.

@@ -13,8 +13,8 @@
 
 use std::collections::VecDeque;
 
-use super::delivery::Kept;
-use super::log_progress::LogPlace;
+use super::delivery::OutboundMessage;
+use super::log_progress::LogPosition;
 use crate::packet_id::PacketId;
 
 /// What the next word of the client about it should be.
@@ -33,7 +33,7 @@ pub(super) struct Entry {
     pub(super) awaits: Awaits,
     /// Its PUBLISH went out over this connection, so it takes a place in the quota.
     counts: bool,
-    pub(super) kept: Kept,
+    pub(super) kept: OutboundMessage,
 }
 
 #[derive(Debug)]
@@ -99,7 +99,7 @@ impl Inflight {
     }
 
     /// A new message that has just been sent.
-    pub(super) fn push(&mut self, packet_id: PacketId, awaits: Awaits, kept: Kept) {
+    pub(super) fn push(&mut self, packet_id: PacketId, awaits: Awaits, kept: OutboundMessage) {
         assert!(self.is_caught_up(), "an older message has not been sent");
         self.entries.push_back(Entry {
             packet_id,
@@ -129,7 +129,7 @@ impl Inflight {
         self.entries.remove(self.sent);
     }
 
-    pub(super) fn place(&self, id: PacketId) -> Option<LogPlace> {
+    pub(super) fn place(&self, id: PacketId) -> Option<LogPosition> {
         self.entries[self.find(id)?].kept.place
     }
 
@@ -170,7 +170,7 @@ impl Inflight {
     }
 
     /// One that an earlier connection left at another node, and that is to be released.
-    pub(super) fn resume(&mut self, packet_id: PacketId, kept: Kept) {
+    pub(super) fn resume(&mut self, packet_id: PacketId, kept: OutboundMessage) {
         self.entries.push_back(Entry {
             packet_id,
             awaits: Awaits::Completion,
@@ -198,7 +198,7 @@ impl Inflight {
     }
 
     /// Those that `keep` does not want, in their order. Only without a connection.
-    pub(super) fn take_unless(&mut self, keep: impl Fn(&Entry) -> bool) -> Vec<Kept> {
+    pub(super) fn take_unless(&mut self, keep: impl Fn(&Entry) -> bool) -> Vec<OutboundMessage> {
         assert_eq!(self.sent, 0, "the connection is still there");
         let all = std::mem::take(&mut self.entries);
         let (kept, others): (Vec<_>, Vec<_>) = all.into_iter().partition(keep);
@@ -243,7 +243,7 @@ mod tests {
 
     fn send(inflight: &mut Inflight) -> PacketId {
         let id = inflight.free_id();
-        let kept = Kept {
+        let kept = OutboundMessage {
             message: None,
             qos: QoS::AtLeastOnce,
             retain: false,

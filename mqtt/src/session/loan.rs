@@ -6,34 +6,34 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_model::ids::MessageNumber;
+use quorate_model::ids::Offset;
 
 /// What has become of the messages of one group and shard.
 #[derive(Debug, Default)]
-pub struct Ledger(Mutex<Ended>);
+pub struct AckLedger(Mutex<LeaseOutcomes>);
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Ended {
+pub struct LeaseOutcomes {
     /// A member has them, or nobody can get them.
-    pub settled: Vec<MessageNumber>,
-    pub returned: Vec<MessageNumber>,
+    pub settled: Vec<Offset>,
+    pub returned: Vec<Offset>,
 }
 
 /// One of them.
 #[derive(Debug)]
-pub struct Loan {
-    number: MessageNumber,
+pub struct DeliveryLease {
+    number: Offset,
     is_again: bool,
     is_settled: AtomicBool,
     /// Some member had no room for it, and would have taken it.
     is_wanted: AtomicBool,
-    ledger: Arc<Ledger>,
+    ledger: Arc<AckLedger>,
 }
 
-impl Ledger {
+impl AckLedger {
     /// `is_again` if a member may have had it before.
-    pub fn lend(self: &Arc<Self>, number: MessageNumber, is_again: bool) -> Arc<Loan> {
-        Arc::new(Loan {
+    pub fn lend(self: &Arc<Self>, number: Offset, is_again: bool) -> Arc<DeliveryLease> {
+        Arc::new(DeliveryLease {
             number,
             is_again,
             is_settled: AtomicBool::new(false),
@@ -43,17 +43,17 @@ impl Ledger {
     }
 
     /// What has ended since the last time.
-    pub fn take(&self) -> Ended {
+    pub fn take(&self) -> LeaseOutcomes {
         std::mem::take(&mut *self.lock())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Ended> {
+    fn lock(&self) -> MutexGuard<'_, LeaseOutcomes> {
         // Nothing panics while it is held.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Loan {
+impl DeliveryLease {
     pub const fn is_again(&self) -> bool {
         self.is_again
     }
@@ -71,7 +71,7 @@ impl Loan {
     }
 }
 
-impl Drop for Loan {
+impl Drop for DeliveryLease {
     fn drop(&mut self) {
         let mut ended = self.ledger.lock();
         match *self.is_settled.get_mut() {

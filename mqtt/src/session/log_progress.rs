@@ -6,16 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_model::ids::MessageNumber;
-use quorate_model::session::Position;
+use quorate_model::ids::Offset;
+use quorate_model::session::Cursor;
 
 use crate::packet_id::PacketId;
 
 /// A message of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogPlace {
+pub struct LogPosition {
     pub shard: u8,
-    pub number: MessageNumber,
+    pub number: Offset,
     /// [`PacketId::of_logged`].
     pub packet_id: PacketId,
 }
@@ -23,13 +23,13 @@ pub struct LogPlace {
 #[derive(Debug, Default)]
 pub(super) struct LogProgress {
     /// Taken, and not done with.
-    open: BTreeSet<LogPlace>,
+    open: BTreeSet<LogPosition>,
     /// Those of QoS 2 that the client has for good, until all before them are done with.
-    received: BTreeSet<LogPlace>,
+    received: BTreeSet<LogPosition>,
     /// Those that the cluster may believe to be among them.
-    noted: BTreeSet<LogPlace>,
+    noted: BTreeSet<LogPosition>,
     /// What it is told since that note.
-    told: BTreeSet<LogPlace>,
+    told: BTreeSet<LogPosition>,
     told_since: u32,
 }
 
@@ -38,25 +38,25 @@ impl LogProgress {
         self.open.is_empty() && self.received.is_empty() && self.noted.is_empty()
     }
 
-    pub(super) fn take(&mut self, place: LogPlace) {
+    pub(super) fn take(&mut self, place: LogPosition) {
         self.open.insert(place);
     }
 
-    pub(super) fn end(&mut self, place: LogPlace) {
+    pub(super) fn end(&mut self, place: LogPosition) {
         self.open.remove(&place);
     }
 
     /// Whether the client has it for good, or it is on its way.
-    pub(super) fn has(&self, place: LogPlace) -> bool {
+    pub(super) fn has(&self, place: LogPosition) -> bool {
         self.received.contains(&place) || self.open.contains(&place)
     }
 
-    pub(super) fn receive(&mut self, place: LogPlace) {
+    pub(super) fn receive(&mut self, place: LogPosition) {
         self.received.insert(place);
     }
 
     /// As another node has left it.
-    pub(super) fn resume(&mut self, place: LogPlace) {
+    pub(super) fn resume(&mut self, place: LogPosition) {
         self.open.insert(place);
         self.received.insert(place);
         self.noted.insert(place);
@@ -64,23 +64,23 @@ impl LogProgress {
 
     /// Whether the id is that of an earlier message which the cluster believes to be unreleased:
     /// another node would release this one in its place.
-    pub(super) fn is_blocked(&self, place: LogPlace) -> bool {
+    pub(super) fn is_blocked(&self, place: LogPosition) -> bool {
         let mut noted = self.noted.iter();
         noted.any(|noted| noted.packet_id == place.packet_id && *noted != place)
     }
 
     /// What the cluster is told in that note. `ends` are the messages that the session has come
     /// to, by shard.
-    pub(super) fn note(&mut self, note: u32, ends: &[MessageNumber]) -> Vec<Position> {
+    pub(super) fn note(&mut self, note: u32, ends: &[Offset]) -> Vec<Cursor> {
         let mut positions = Vec::with_capacity(ends.len());
         for (shard, end) in (0..).zip(ends) {
-            let is_here = |place: &&LogPlace| place.shard == shard;
+            let is_here = |place: &&LogPosition| place.shard == shard;
             let first = self.open.iter().find(is_here).map(|place| place.number);
             let next = first.map_or(*end, |first| first.min(*end));
             self.received
                 .retain(|place| place.shard != shard || place.number >= next);
             let received = self.received.iter().filter(is_here);
-            positions.push(Position {
+            positions.push(Cursor {
                 shard,
                 next,
                 // All before it were handed to the client, if they were for it.
@@ -104,8 +104,8 @@ impl LogProgress {
     }
 
     /// The first of each shard among them.
-    pub(super) fn first_of(places: impl Iterator<Item = LogPlace>) -> Vec<LogPlace> {
-        let mut first = BTreeMap::<u8, LogPlace>::new();
+    pub(super) fn first_of(places: impl Iterator<Item = LogPosition>) -> Vec<LogPosition> {
+        let mut first = BTreeMap::<u8, LogPosition>::new();
         for place in places {
             let known = first.entry(place.shard).or_insert(place);
             *known = place.min(*known);

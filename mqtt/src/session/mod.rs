@@ -39,27 +39,27 @@ use std::sync::Arc;
 
 use ack_order::AckWindow;
 use aliases::AliasesToClient;
-pub use delivery::{Delivered, Delivery, DropReason, GroupNumber, Orphan};
+pub use delivery::{Delivery, DeliveryOutcome, DropReason, GroupNumber, Redispatch};
 use inbound::Inbound;
-pub use loan::{Ledger, Loan};
-pub use log_progress::LogPlace;
+pub use loan::{AckLedger, DeliveryLease};
+pub use log_progress::LogPosition;
 use log_progress::LogProgress;
-pub use opening::{Opening, Refusal};
+pub use opening::{ConnectParams, ConnectRefusal};
 use outbound::Outbound;
 pub use outbox::Outbox;
-pub use output::{Accepted, Arrival, Farewell, Input, Output, Ticket};
-use quorate_model::ids::MessageNumber;
+pub use output::{Accepted, AckToken, DisconnectReason, InboundPublish, Input, Output};
+use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
-use quorate_model::session::Position;
+use quorate_model::session::Cursor;
 use quorate_model::session::client_id::ClientId;
-use sending::Sending;
-pub use terms::Terms;
+use sending::SendContext;
+pub use terms::NegotiatedLimits;
 use timers::{Timer, Timers};
 pub use will::Will;
 
 use crate::limits::Limits;
 use crate::message::{Message, SessionNumber};
-use crate::moment::Moment;
+use crate::moment::MonotonicTime;
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 
@@ -69,7 +69,7 @@ pub struct Session {
     client_id: ClientId,
     number: SessionNumber,
     /// Of the connection, or of the last one.
-    terms: Terms,
+    terms: NegotiatedLimits,
     phase: Phase,
     /// Counts the connections of the session.
     connection: u32,
@@ -102,13 +102,13 @@ enum Phase {
 /// What handlers need to know of the world.
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
-    pub now: Moment,
+    pub now: MonotonicTime,
     pub limits: &'a Limits,
 }
 
 impl Session {
     /// A session whose client has just been let in.
-    pub fn open(opening: Opening, number: SessionNumber, now: Moment) -> Self {
+    pub fn open(opening: ConnectParams, number: SessionNumber, now: MonotonicTime) -> Self {
         let mut session = Self {
             client_id: opening.client_id,
             number,
@@ -141,7 +141,7 @@ impl Session {
     /// If it is another client or one that wants a new session, or the session still
     /// has a connection.
     #[must_use = "the will has to be published"]
-    pub fn attach(&mut self, opening: Opening, now: Moment) -> Option<Arc<Message>> {
+    pub fn attach(&mut self, opening: ConnectParams, now: MonotonicTime) -> Option<Arc<Message>> {
         assert_eq!(self.client_id, opening.client_id, "another client");
         assert_eq!(self.phase, Phase::Detached, "still connected");
         assert!(!opening.clean_start, "the client wants a new session");
@@ -163,7 +163,7 @@ impl Session {
     /// The cluster keeps the session from now on. Another node may have served it: `received` are
     /// messages of QoS 2 whose receipt its client has confirmed there, and `taken` those that it
     /// has published and not released.
-    pub fn keep(&mut self, received: &[LogPlace], taken: &[PacketId]) {
+    pub fn keep(&mut self, received: &[LogPosition], taken: &[PacketId]) {
         self.is_kept = true;
         for place in received {
             self.outbound().resume(*place);
@@ -204,7 +204,7 @@ impl Session {
 
     /// What the cluster is to know of a session that it keeps, with the number of that note. `ends`
     /// says up to which message of each shard of the log it has been given all that it wants.
-    pub fn note(&mut self, ends: &[MessageNumber]) -> (u32, Vec<Position>) {
+    pub fn note(&mut self, ends: &[Offset]) -> (u32, Vec<Cursor>) {
         self.notes += 1;
         let positions = match &mut self.outbound {
             Some(outbound) => outbound.note(self.notes, ends),
@@ -221,7 +221,7 @@ impl Session {
         self.number
     }
 
-    pub const fn terms(&self) -> &Terms {
+    pub const fn terms(&self) -> &NegotiatedLimits {
         &self.terms
     }
 
@@ -267,7 +267,7 @@ impl Session {
     }
 
     /// When the session has something to do at the latest.
-    pub fn next_timeout(&self) -> Moment {
+    pub fn next_timeout(&self) -> MonotonicTime {
         self.timers.next()
     }
 
@@ -308,9 +308,9 @@ impl Session {
         let (fate, dropped) = if self.phase == Phase::Attached {
             self.deliver(context, delivery, outbox)
         } else if delivery.place.is_some() {
-            (Delivered::Deferred, 0)
+            (DeliveryOutcome::Deferred, 0)
         } else if delivery.qos == QoS::AtMostOnce || !self.is_lasting() {
-            (Delivered::Dropped(DropReason::Offline), 0)
+            (DeliveryOutcome::Dropped(DropReason::Offline), 0)
         } else {
             self.outbound()
                 .enqueue(delivery, context.now, context.limits)
@@ -323,9 +323,9 @@ impl Session {
         context: Context<'_>,
         delivery: &Delivery<'_>,
         outbox: &mut impl Outbox,
-    ) -> (Delivered, usize) {
+    ) -> (DeliveryOutcome, usize) {
         let is_lasting = self.is_lasting();
-        let mut sending = Sending {
+        let mut sending = SendContext {
             now: context.now,
             terms: &self.terms,
             outbox,
@@ -336,7 +336,7 @@ impl Session {
             None if sending.sends_plainly(delivery) => {
                 let sent = sending.transmit(delivery, None, false, &mut AliasesToClient::default());
                 return (
-                    sent.map_or_else(Delivered::Dropped, |()| Delivered::Sent),
+                    sent.map_or_else(DeliveryOutcome::Dropped, |()| DeliveryOutcome::Sent),
                     0,
                 );
             }
@@ -353,7 +353,7 @@ impl Session {
         let Some(outbound) = &mut self.outbound else {
             return Output::Nothing;
         };
-        outbound.flush(&mut Sending {
+        outbound.flush(&mut SendContext {
             now: context.now,
             terms: &self.terms,
             outbox,
@@ -364,7 +364,7 @@ impl Session {
         }
     }
 
-    fn on_tick(&mut self, now: Moment, outbox: &mut impl Outbox) -> Output<'static> {
+    fn on_tick(&mut self, now: MonotonicTime, outbox: &mut impl Outbox) -> Output<'static> {
         match self.timers.take_expired(now) {
             None => Output::Nothing,
             Some(Timer::KeepAlive) => {
@@ -379,7 +379,7 @@ impl Session {
     }
 
     /// The client has said something.
-    fn heard(&mut self, now: Moment) {
+    fn heard(&mut self, now: MonotonicTime) {
         let keep_alive_ms = self.terms.keep_alive_ms;
         if keep_alive_ms > 0 {
             let at = now.plus_millis(u64::from(keep_alive_ms));

@@ -6,18 +6,18 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::name::TopicName;
 use thiserror::Error;
 
-use super::terms::{LARGEST_PACKET, Terms};
+use super::terms::{LARGEST_PACKET, NegotiatedLimits};
 use super::will::Will;
 use crate::limits::Limits;
-use crate::packet::{ConnAck, Connect, LastWill, Offer};
+use crate::packet::{ConnAck, Connect, LastWill, ServerCapabilities};
 use crate::reason::ReasonCode;
 use crate::version::Version;
 
 /// A client that may come in, once it is known and nobody else has its id.
 #[derive(Debug)]
-pub struct Opening {
+pub struct ConnectParams {
     pub client_id: ClientId,
-    pub terms: Terms,
+    pub terms: NegotiatedLimits,
     pub clean_start: bool,
     pub session_expiry_s: u32,
     pub will: Option<Box<Will>>,
@@ -36,7 +36,7 @@ struct Told {
 
 /// Why a client is not let in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Refusal {
+pub enum ConnectRefusal {
     #[error("the client id is empty, and the session is to be kept")]
     NoClientId,
     #[error("the client id is longer than {limit} bytes")]
@@ -53,7 +53,7 @@ pub enum Refusal {
     WillPayload,
 }
 
-impl Refusal {
+impl ConnectRefusal {
     pub const fn reason(&self) -> ReasonCode {
         match self {
             Self::NoClientId | Self::LongClientId { .. } | Self::GroupClientId => {
@@ -67,13 +67,13 @@ impl Refusal {
     }
 }
 
-impl Opening {
+impl ConnectParams {
     /// `fresh_id` makes an id that nobody has, for a client that brought none.
     pub fn negotiate(
         connect: &Connect<'_>,
         limits: &Limits,
         fresh_id: impl FnOnce() -> ClientId,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, ConnectRefusal> {
         let mut told = Told::default();
         let client_id = match ClientId::new(connect.client_id) {
             Ok(client_id) => client_id,
@@ -81,14 +81,14 @@ impl Opening {
                 told.assigned_client_id = true;
                 fresh_id()
             }
-            Err(_) => return Err(Refusal::NoClientId),
+            Err(_) => return Err(ConnectRefusal::NoClientId),
         };
         if client_id.as_str().len() > limits.max_client_id_bytes {
             let limit = limits.max_client_id_bytes;
-            return Err(Refusal::LongClientId { limit });
+            return Err(ConnectRefusal::LongClientId { limit });
         }
         if client_id.to_group().is_some() {
-            return Err(Refusal::GroupClientId);
+            return Err(ConnectRefusal::GroupClientId);
         }
         let will = connect.will.as_ref();
         let will = will.map(|will| check_will(will, limits)).transpose()?;
@@ -120,7 +120,7 @@ impl Opening {
         let told = &self.told;
         ConnAck {
             session_present,
-            offer: Offer {
+            offer: ServerCapabilities {
                 session_expiry_s: told.session_expiry.then_some(self.session_expiry_s),
                 receive_maximum: Some(limits.receive_maximum),
                 maximum_qos: limits.max_qos,
@@ -134,7 +134,7 @@ impl Opening {
                 response_information: told.response_information.as_deref(),
                 auth_method: self.auth_method.as_deref(),
                 auth_data,
-                ..Offer::default()
+                ..ServerCapabilities::default()
             },
             ..ConnAck::refusal(ReasonCode::Success)
         }
@@ -174,12 +174,12 @@ fn response_information(client_id: &ClientId, limits: &Limits) -> Option<String>
     TopicName::new(topic.as_str()).is_ok().then_some(topic)
 }
 
-fn terms(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -> Terms {
+fn terms(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -> NegotiatedLimits {
     let version = connect.version;
     let asked = connect.receive_maximum.unwrap_or(NonZeroU16::MAX);
     let percent = u64::from(limits.keep_alive_percent);
     let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
-    Terms {
+    NegotiatedLimits {
         version,
         is_bridge: connect.is_bridge,
         send_quota: asked.min(limits.max_inflight),
@@ -195,19 +195,19 @@ fn terms(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -> Terms {
     }
 }
 
-fn check_will(will: &LastWill<'_>, limits: &Limits) -> Result<Box<Will>, Refusal> {
+fn check_will(will: &LastWill<'_>, limits: &Limits) -> Result<Box<Will>, ConnectRefusal> {
     if will.qos > limits.max_qos {
-        return Err(Refusal::WillQoS);
+        return Err(ConnectRefusal::WillQoS);
     }
     if will.retain && !limits.retain_available {
-        return Err(Refusal::WillRetain);
+        return Err(ConnectRefusal::WillRetain);
     }
     if TopicName::new(will.topic).is_err() || limits.has_too_many_levels(will.topic) {
-        return Err(Refusal::WillTopic);
+        return Err(ConnectRefusal::WillTopic);
     }
     let is_text = will.properties.payload_is_text == Some(true);
     if is_text && str::from_utf8(will.payload).is_err() {
-        return Err(Refusal::WillPayload);
+        return Err(ConnectRefusal::WillPayload);
     }
     Ok(Box::new(Will::new(will)))
 }

@@ -6,21 +6,21 @@
 //!            `--> queue --> the same, once there is room and quota
 //! ```
 
-use quorate_model::ids::MessageNumber;
+use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
-use quorate_model::session::Position;
+use quorate_model::session::Cursor;
 
 use super::aliases::AliasesToClient;
-use super::delivery::{Delivered, Delivery, DropReason, Kept, Orphan};
+use super::delivery::{Delivery, DeliveryOutcome, DropReason, OutboundMessage, Redispatch};
 use super::inflight::{Awaits, Entry, Inflight};
-use super::log_progress::{LogPlace, LogProgress};
+use super::log_progress::{LogPosition, LogProgress};
 use super::outbox::Outbox;
 use super::queue::{Pushed, Queue};
-use super::sending::Sending;
-use super::terms::Terms;
+use super::sending::SendContext;
+use super::terms::NegotiatedLimits;
 use crate::limits::Limits;
-use crate::message::Passing;
-use crate::moment::Moment;
+use crate::message::MessageRef;
+use crate::moment::MonotonicTime;
 use crate::packet::{Acknowledgement, Packet};
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
@@ -68,10 +68,10 @@ impl Outbound {
         delivery: &Delivery<'_>,
         is_lasting: bool,
         limits: &Limits,
-        sending: &mut Sending<'_, impl Outbox>,
-    ) -> (Delivered, usize) {
+        sending: &mut SendContext<'_, impl Outbox>,
+    ) -> (DeliveryOutcome, usize) {
         if delivery.place.is_some_and(|place| self.log.has(place)) {
-            return (Delivered::Known, 0);
+            return (DeliveryOutcome::Known, 0);
         }
         let goes_now = match delivery.qos {
             QoS::AtMostOnce => {
@@ -92,32 +92,32 @@ impl Outbound {
         }
         let packet_id = self.id_for(delivery.qos, delivery.place);
         if let Err(reason) = sending.transmit(delivery, packet_id, false, &mut self.aliases) {
-            return (Delivered::Dropped(reason), 0);
+            return (DeliveryOutcome::Dropped(reason), 0);
         }
         if let Some(packet_id) = packet_id {
             // What can be sent again is kept: to a client that comes back, or, of a
             // shared subscription, to another one.
             let keep_message = is_lasting || delivery.group.is_some();
-            let kept = Kept::new(delivery, keep_message);
+            let kept = OutboundMessage::new(delivery, keep_message);
             self.inflight.push(packet_id, awaits(delivery.qos), kept);
             if let Some(place) = delivery.place {
                 self.log.take(place);
             }
         }
-        (Delivered::Sent, 0)
+        (DeliveryOutcome::Sent, 0)
     }
 
     /// Also says how many older messages were dropped for it.
     pub(super) fn enqueue(
         &mut self,
         delivery: &Delivery<'_>,
-        now: Moment,
+        now: MonotonicTime,
         limits: &Limits,
-    ) -> (Delivered, usize) {
+    ) -> (DeliveryOutcome, usize) {
         if delivery.expires() <= now {
-            return (Delivered::Dropped(DropReason::Expired), 0);
+            return (DeliveryOutcome::Dropped(DropReason::Expired), 0);
         }
-        let kept = Kept::new(delivery, true);
+        let kept = OutboundMessage::new(delivery, true);
         for expired in self.queue.make_room(kept.weight(), now, limits) {
             expired.settle();
             if let Some(place) = expired.place {
@@ -129,17 +129,17 @@ impl Outbound {
                 if let Some(place) = delivery.place {
                     self.log.take(place);
                 }
-                (Delivered::Queued, dropped)
+                (DeliveryOutcome::Queued, dropped)
             }
             Pushed::Full if delivery.place.is_some() => {
                 self.has_deferred = true;
-                (Delivered::Deferred, 0)
+                (DeliveryOutcome::Deferred, 0)
             }
-            Pushed::Full => (Delivered::Dropped(DropReason::QueueFull), 0),
+            Pushed::Full => (DeliveryOutcome::Dropped(DropReason::QueueFull), 0),
         }
     }
 
-    fn id_for(&mut self, qos: QoS, place: Option<LogPlace>) -> Option<PacketId> {
+    fn id_for(&mut self, qos: QoS, place: Option<LogPosition>) -> Option<PacketId> {
         match (qos, place) {
             (QoS::AtMostOnce, _) => None,
             (_, Some(place)) => Some(place.packet_id),
@@ -148,7 +148,7 @@ impl Outbound {
     }
 
     /// Messages of the log have to have the ids that they have.
-    fn has_id_for(&self, place: Option<LogPlace>) -> bool {
+    fn has_id_for(&self, place: Option<LogPosition>) -> bool {
         place.is_none_or(|place| {
             self.inflight.awaits(place.packet_id).is_none() && !self.log.is_blocked(place)
         })
@@ -163,21 +163,23 @@ impl Outbound {
 
     /// What waits for a client that is not there stays in the log as well. Returns the first of
     /// each shard.
-    pub(super) fn defer_queued(&mut self) -> Vec<LogPlace> {
+    pub(super) fn defer_queued(&mut self) -> Vec<LogPosition> {
         self.has_deferred = false;
         let deferred = self.queue.take_unless(|kept| kept.place.is_none());
-        let deferred: Vec<LogPlace> = deferred.into_iter().filter_map(|kept| kept.place).collect();
+        let deferred: Vec<LogPosition> =
+            deferred.into_iter().filter_map(|kept| kept.place).collect();
         deferred.iter().for_each(|place| self.log.end(*place));
         LogProgress::first_of(deferred.into_iter())
     }
 
     /// One of QoS 2 that the client has, as another node knows.
-    pub(super) fn resume(&mut self, place: LogPlace) {
-        self.inflight.resume(place.packet_id, Kept::released(place));
+    pub(super) fn resume(&mut self, place: LogPosition) {
+        self.inflight
+            .resume(place.packet_id, OutboundMessage::released(place));
         self.log.resume(place);
     }
 
-    pub(super) fn note(&mut self, note: u32, ends: &[MessageNumber]) -> Vec<Position> {
+    pub(super) fn note(&mut self, note: u32, ends: &[Offset]) -> Vec<Cursor> {
         self.log.note(note, ends)
     }
 
@@ -208,7 +210,7 @@ impl Outbound {
     }
 
     /// Nobody will send it again.
-    fn settle(&mut self, kept: &Kept) {
+    fn settle(&mut self, kept: &OutboundMessage) {
         kept.settle();
         if let Some(place) = kept.place {
             self.log.end(place);
@@ -217,12 +219,12 @@ impl Outbound {
 
     /// A message that the client does not release takes a place for as long as that
     /// lasts, or there would be more of them with every connection.
-    fn may_send_new(&self, sending: &Sending<'_, impl Outbox>) -> bool {
+    fn may_send_new(&self, sending: &SendContext<'_, impl Outbox>) -> bool {
         let quota = usize::from(sending.terms.send_quota.get());
         self.inflight.is_caught_up() && self.inflight.len() < quota && sending.outbox.has_room()
     }
 
-    fn may_send_again(&self, sending: &Sending<'_, impl Outbox>) -> bool {
+    fn may_send_again(&self, sending: &SendContext<'_, impl Outbox>) -> bool {
         let quota = usize::from(sending.terms.send_quota.get());
         self.inflight.counting() < quota && sending.outbox.has_room()
     }
@@ -233,7 +235,7 @@ impl Outbound {
 
     /// Sends all that there is room and quota for: first what an earlier connection
     /// left, then what waits.
-    pub(super) fn flush(&mut self, sending: &mut Sending<'_, impl Outbox>) {
+    pub(super) fn flush(&mut self, sending: &mut SendContext<'_, impl Outbox>) {
         while sending.outbox.has_room() && self.send_again(sending) {}
         while sending.outbox.has_room()
             && let Some(kept) = self.queue.pop_unreliable()
@@ -250,7 +252,7 @@ impl Outbound {
     }
 
     /// Whether there was something, and quota for it.
-    fn send_again(&mut self, sending: &mut Sending<'_, impl Outbox>) -> bool {
+    fn send_again(&mut self, sending: &mut SendContext<'_, impl Outbox>) -> bool {
         let Some(entry) = self.inflight.next_unsent() else {
             return false;
         };
@@ -269,7 +271,7 @@ impl Outbound {
             return false;
         }
         let kept = entry.kept.clone();
-        let passing = Passing::of(&message);
+        let passing = MessageRef::of(&message);
         let sent = sending.transmit(
             &kept.delivery(&passing),
             Some(packet_id),
@@ -286,11 +288,11 @@ impl Outbound {
         true
     }
 
-    fn send_kept(&mut self, kept: Kept, sending: &mut Sending<'_, impl Outbox>) {
+    fn send_kept(&mut self, kept: OutboundMessage, sending: &mut SendContext<'_, impl Outbox>) {
         let Some(message) = kept.message.clone() else {
             return;
         };
-        let passing = Passing::of(&message);
+        let passing = MessageRef::of(&message);
         let packet_id = self.id_for(kept.qos, kept.place);
         let sent = sending.transmit(
             &kept.delivery(&passing),
@@ -346,13 +348,13 @@ impl Outbound {
     pub(super) fn disconnect(&mut self) {
         self.inflight.disconnect();
         self.aliases = AliasesToClient::default();
-        self.queue.take_unless(Kept::is_reliable);
+        self.queue.take_unless(OutboundMessage::is_reliable);
     }
 
     /// Messages of shared subscriptions that others may take. One of QoS 2 that was
     /// sent stays with its receiver, and so does what was sent with QoS 1 while the
     /// receiver may come back, unless it is lent.
-    pub(super) fn take_orphans(&mut self, session_ended: bool) -> Vec<Orphan> {
+    pub(super) fn take_orphans(&mut self, session_ended: bool) -> Vec<Redispatch> {
         let may_go = |entry: &Entry| {
             let is_free = session_ended || entry.kept.loan.is_some();
             is_free && entry.awaits == Awaits::Acknowledgement
@@ -362,10 +364,13 @@ impl Outbound {
             self.inflight.settle_all();
         }
         orphans.extend(self.queue.take_unless(|kept| kept.group.is_none()));
-        orphans.into_iter().filter_map(Kept::into_orphan).collect()
+        orphans
+            .into_iter()
+            .filter_map(OutboundMessage::into_orphan)
+            .collect()
     }
 
-    pub(super) fn validate(&self, terms: &Terms, is_attached: bool) {
+    pub(super) fn validate(&self, terms: &NegotiatedLimits, is_attached: bool) {
         self.inflight.validate();
         self.queue.validate();
         let counting = self.inflight.counting();
@@ -378,8 +383,8 @@ impl Outbound {
     }
 }
 
-impl Kept {
-    fn delivery<'a>(&'a self, message: &'a Passing<'a>) -> Delivery<'a> {
+impl OutboundMessage {
+    fn delivery<'a>(&'a self, message: &'a MessageRef<'a>) -> Delivery<'a> {
         Delivery {
             message,
             qos: self.qos,

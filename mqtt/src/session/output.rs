@@ -5,8 +5,8 @@ use std::sync::Arc;
 use quorate_model::retained::QoS;
 
 use super::ack_order::AckSlot;
-use super::delivery::{Delivered, Delivery, Orphan};
-use super::log_progress::LogPlace;
+use super::delivery::{Delivery, DeliveryOutcome, Redispatch};
+use super::log_progress::LogPosition;
 use crate::message::Message;
 use crate::packet::{Auth, Packet, Publish, Subscribe, Unsubscribe};
 use crate::packet_id::PacketId;
@@ -19,16 +19,16 @@ pub enum Input<'a> {
     /// How the broker decided about a message of the client: whether it is in the
     /// sessions of all its receivers, or why it will not be. A reason that no PUBACK
     /// may have reaches the client as an implementation specific error.
-    Verdict(Ticket, Result<Accepted, ReasonCode>),
+    Verdict(AckToken, Result<Accepted, ReasonCode>),
     /// In place of a verdict on a message to be retained: it is in the sessions of its
     /// receivers, and why nobody who subscribes later will get it.
-    NotKept(Ticket, ReasonCode),
+    NotKept(AckToken, ReasonCode),
     /// A message for the client.
     Delivery(Delivery<'a>),
     /// The cluster has taken that [`note`](super::Session::note).
     Noted(u32),
     /// The id of a message that the client has released may be used again, wherever it goes.
-    Released(Ticket),
+    Released(AckToken),
     /// The connection took bytes, so there may be room for more.
     Room,
     /// The client is there, though no packet of it has come: it is in the middle of one,
@@ -38,7 +38,7 @@ pub enum Input<'a> {
     /// come, or any other.
     Tick,
     /// The broker ends the connection.
-    Disconnect(Farewell<'a>),
+    Disconnect(DisconnectReason<'a>),
     /// The connection is gone, whoever ended it.
     Closed,
 }
@@ -49,16 +49,16 @@ pub enum Input<'a> {
 pub enum Output<'a> {
     Nothing,
     /// Pass the message on, and return the verdict if there is a ticket.
-    Publish(Arrival<'a>),
+    Publish(InboundPublish<'a>),
     /// What became of a delivery, and how many older messages were dropped for it.
     Delivered {
-        fate: Delivered,
+        fate: DeliveryOutcome,
         dropped: usize,
     },
     /// The client has a message of QoS 2 for good. The cluster has to know before that is released.
     Received,
     /// Say [`Input::Released`] when that is so.
-    Release(Ticket, ReasonCode),
+    Release(AckToken, ReasonCode),
     /// What was deferred may be delivered now.
     TakesMore,
     Subscribe(Subscribe<'a>),
@@ -71,33 +71,33 @@ pub enum Output<'a> {
     Close(ReasonCode),
     /// There is no connection any more; the session waits for its client.
     Detached {
-        orphans: Vec<Orphan>,
+        orphans: Vec<Redispatch>,
         /// The first of those in each shard of the message log that are deferred.
-        deferred: Vec<LogPlace>,
+        deferred: Vec<LogPosition>,
     },
     /// The session is over: forget it.
     Ended {
         will: Option<Arc<Message>>,
-        orphans: Vec<Orphan>,
+        orphans: Vec<Redispatch>,
     },
 }
 
 /// A message from the client.
 #[derive(Debug)]
-pub struct Arrival<'a> {
+pub struct InboundPublish<'a> {
     /// Its topic may be empty; see `topic`.
     pub publish: Publish<'a>,
     /// The topic that an alias stands for.
     pub aliased_topic: Option<Arc<str>>,
     /// None for QoS 0, which nobody waits for.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<AckToken>,
     /// Its receivers have it from an earlier connection: it is only to be retained.
     pub was_handed_out: bool,
 }
 
 /// Ties a verdict to its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub struct AckToken {
     pub(super) packet_id: PacketId,
     pub(super) qos: QoS,
     /// Which connection of the session it came over.
@@ -106,7 +106,7 @@ pub struct Ticket {
     pub(super) slot: Option<AckSlot>,
 }
 
-impl Ticket {
+impl AckToken {
     pub const fn packet_id(&self) -> PacketId {
         self.packet_id
     }
@@ -124,20 +124,20 @@ pub struct Accepted {
 
 /// Why the broker ends a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Farewell<'a> {
+pub struct DisconnectReason<'a> {
     pub reason: ReasonCode,
     pub server_reference: Option<&'a str>,
     /// Whether the session ends with the connection whatever its expiry is.
     pub ends_session: bool,
 }
 
-impl Arrival<'_> {
+impl InboundPublish<'_> {
     pub fn topic(&self) -> &str {
         self.aliased_topic.as_deref().unwrap_or(self.publish.topic)
     }
 }
 
-impl Farewell<'_> {
+impl DisconnectReason<'_> {
     pub const fn new(reason: ReasonCode) -> Self {
         Self {
             reason,

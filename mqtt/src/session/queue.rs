@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use super::delivery::Kept;
-use super::log_progress::LogPlace;
+use super::delivery::OutboundMessage;
+use super::log_progress::LogPosition;
 use crate::limits::Limits;
-use crate::moment::Moment;
+use crate::moment::MonotonicTime;
 
 /// Messages of QoS 0 wait for room, the others for room and acknowledgements; so the
 /// former may pass the latter, and each kind keeps its order.
@@ -14,12 +14,12 @@ pub(super) struct Queue {
     unreliable: Lane,
     reliable: Lane,
     /// None of the messages expires before.
-    earliest_expiry: Moment,
+    earliest_expiry: MonotonicTime,
 }
 
 #[derive(Debug, Default)]
 struct Lane {
-    messages: VecDeque<Kept>,
+    messages: VecDeque<OutboundMessage>,
     bytes: usize,
 }
 
@@ -38,19 +38,24 @@ impl Queue {
         Self {
             unreliable: Lane::default(),
             reliable: Lane::default(),
-            earliest_expiry: Moment::NEVER,
+            earliest_expiry: MonotonicTime::NEVER,
         }
     }
 
     /// If there is no room for so much, drops what has expired, and returns what that was.
-    pub(super) fn make_room(&mut self, weight: usize, now: Moment, limits: &Limits) -> Vec<Kept> {
+    pub(super) fn make_room(
+        &mut self,
+        weight: usize,
+        now: MonotonicTime,
+        limits: &Limits,
+    ) -> Vec<OutboundMessage> {
         match !self.has_room(weight, limits) && self.earliest_expiry <= now {
             true => self.drop_expired(now),
             false => Vec::new(),
         }
     }
 
-    pub(super) fn push(&mut self, kept: Kept, limits: &Limits) -> Pushed {
+    pub(super) fn push(&mut self, kept: OutboundMessage, limits: &Limits) -> Pushed {
         let weight = kept.weight();
         if !self.reliable.has_room(weight, limits) {
             // Messages of QoS 0 would be dropped in vain.
@@ -73,25 +78,25 @@ impl Queue {
         has_room(self.len(), self.bytes(), weight, limits)
     }
 
-    fn drop_expired(&mut self, now: Moment) -> Vec<Kept> {
+    fn drop_expired(&mut self, now: MonotonicTime) -> Vec<OutboundMessage> {
         let expired = self.take_unless(|kept| kept.expires() > now);
         let all = self.unreliable.messages.iter();
         let all = all.chain(&self.reliable.messages);
-        let earliest = all.map(Kept::expires).min();
-        self.earliest_expiry = earliest.unwrap_or(Moment::NEVER);
+        let earliest = all.map(OutboundMessage::expires).min();
+        self.earliest_expiry = earliest.unwrap_or(MonotonicTime::NEVER);
         expired
     }
 
-    pub(super) fn pop_unreliable(&mut self) -> Option<Kept> {
+    pub(super) fn pop_unreliable(&mut self) -> Option<OutboundMessage> {
         self.unreliable.pop()
     }
 
-    pub(super) fn pop_reliable(&mut self) -> Option<Kept> {
+    pub(super) fn pop_reliable(&mut self) -> Option<OutboundMessage> {
         self.reliable.pop()
     }
 
     /// Of the one that [`pop_reliable`](Self::pop_reliable) takes next.
-    pub(super) fn next_place(&self) -> Option<LogPlace> {
+    pub(super) fn next_place(&self) -> Option<LogPosition> {
         self.reliable.messages.front()?.place
     }
 
@@ -112,7 +117,10 @@ impl Queue {
     }
 
     /// Those that `keep` does not want, in their order.
-    pub(super) fn take_unless(&mut self, keep: impl Fn(&Kept) -> bool) -> Vec<Kept> {
+    pub(super) fn take_unless(
+        &mut self,
+        keep: impl Fn(&OutboundMessage) -> bool,
+    ) -> Vec<OutboundMessage> {
         let mut taken = self.reliable.take_unless(&keep);
         taken.extend(self.unreliable.take_unless(&keep));
         taken
@@ -121,11 +129,11 @@ impl Queue {
     pub(super) fn validate(&self) {
         self.unreliable.validate();
         self.reliable.validate();
-        let is_unreliable = |kept: &Kept| !kept.is_reliable();
+        let is_unreliable = |kept: &OutboundMessage| !kept.is_reliable();
         assert!(self.unreliable.messages.iter().all(is_unreliable));
         assert!(!self.reliable.messages.iter().any(is_unreliable));
         for lane in [&self.unreliable, &self.reliable] {
-            let expiries = lane.messages.iter().map(Kept::expires);
+            let expiries = lane.messages.iter().map(OutboundMessage::expires);
             assert!(expiries.min().is_none_or(|at| at >= self.earliest_expiry));
         }
     }
@@ -135,12 +143,12 @@ impl Lane {
     /// Beyond that many places an empty lane gives back its memory.
     const IDLE_CAPACITY: usize = 64;
 
-    fn push(&mut self, kept: Kept) {
+    fn push(&mut self, kept: OutboundMessage) {
         self.bytes += kept.weight();
         self.messages.push_back(kept);
     }
 
-    fn pop(&mut self) -> Option<Kept> {
+    fn pop(&mut self) -> Option<OutboundMessage> {
         let kept = self.messages.pop_front()?;
         self.bytes -= kept.weight();
         if self.messages.is_empty() && self.messages.capacity() > Self::IDLE_CAPACITY {
@@ -153,16 +161,16 @@ impl Lane {
         has_room(self.messages.len(), self.bytes, weight, limits)
     }
 
-    fn take_unless(&mut self, keep: impl Fn(&Kept) -> bool) -> Vec<Kept> {
+    fn take_unless(&mut self, keep: impl Fn(&OutboundMessage) -> bool) -> Vec<OutboundMessage> {
         let all = std::mem::take(&mut self.messages);
         let (kept, taken): (Vec<_>, Vec<_>) = all.into_iter().partition(keep);
         self.messages = kept.into();
-        self.bytes -= taken.iter().map(Kept::weight).sum::<usize>();
+        self.bytes -= taken.iter().map(OutboundMessage::weight).sum::<usize>();
         taken
     }
 
     fn validate(&self) {
-        let bytes: usize = self.messages.iter().map(Kept::weight).sum();
+        let bytes: usize = self.messages.iter().map(OutboundMessage::weight).sum();
         assert_eq!(bytes, self.bytes);
     }
 }
@@ -180,18 +188,18 @@ mod tests {
     use quorate_model::retained::QoS;
 
     use super::*;
-    use crate::message::{Passing, Traits};
+    use crate::message::{MessageMeta, MessageRef};
     use crate::session::Delivery;
 
     #[test]
     fn a_queue_that_was_long_gives_its_memory_back() {
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: QoS::AtMostOnce,
             retain: false,
-            expires: Moment::NEVER,
+            expires: MonotonicTime::NEVER,
             publisher: None,
         };
-        let message = Passing::new(traits, "a", &[], &[]);
+        let message = MessageRef::new(traits, "a", &[], &[]);
         let delivery = Delivery {
             message: &message,
             qos: QoS::AtMostOnce,
@@ -205,7 +213,7 @@ mod tests {
         for (messages, is_kept) in [(Lane::IDLE_CAPACITY / 2, true), (1_000, false)] {
             let mut queue = Queue::new();
             for _ in 0..messages {
-                let kept = Kept::new(&delivery, true);
+                let kept = OutboundMessage::new(&delivery, true);
                 queue.push(kept, &Limits::default());
             }
             while queue.pop_unreliable().is_some() {}

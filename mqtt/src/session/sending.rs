@@ -5,19 +5,19 @@ use quorate_model::retained::QoS;
 use super::aliases::AliasesToClient;
 use super::delivery::{Delivery, DropReason};
 use super::outbox::Outbox;
-use super::terms::Terms;
+use super::terms::NegotiatedLimits;
 use crate::codec::PublishHead;
-use crate::moment::Moment;
+use crate::moment::MonotonicTime;
 use crate::packet_id::PacketId;
 
 /// What is the same for all that is sent at one moment over one connection.
-pub(super) struct Sending<'a, O> {
-    pub(super) now: Moment,
-    pub(super) terms: &'a Terms,
+pub(super) struct SendContext<'a, O> {
+    pub(super) now: MonotonicTime,
+    pub(super) terms: &'a NegotiatedLimits,
     pub(super) outbox: &'a mut O,
 }
 
-impl<O: Outbox> Sending<'_, O> {
+impl<O: Outbox> SendContext<'_, O> {
     /// Whether the message leaves nothing behind that has to be remembered.
     pub(super) fn sends_plainly(&self, delivery: &Delivery<'_>) -> bool {
         delivery.qos == QoS::AtMostOnce
@@ -65,7 +65,7 @@ impl<O: Outbox> Sending<'_, O> {
     }
 }
 
-impl Terms {
+impl NegotiatedLimits {
     fn fits(&self, head: &PublishHead<'_>) -> bool {
         head.packet_bytes() <= self.max_packet_bytes as usize
     }
@@ -73,7 +73,7 @@ impl Terms {
 
 /// The packet that tells a new alias is larger by three bytes; without the room for
 /// them it goes without.
-fn set_alias(head: &mut PublishHead<'_>, terms: &Terms, aliases: &mut AliasesToClient) {
+fn set_alias(head: &mut PublishHead<'_>, terms: &NegotiatedLimits, aliases: &mut AliasesToClient) {
     let plain = *head;
     let Some((alias, is_known)) = aliases.of(head.topic, terms.aliases_to_client) else {
         return;
@@ -91,8 +91,8 @@ fn set_alias(head: &mut PublishHead<'_>, terms: &Terms, aliases: &mut AliasesToC
 }
 
 /// Whole seconds, of which the one that has begun counts.
-fn remaining_s(expires: Moment, now: Moment) -> Option<u32> {
-    if expires == Moment::NEVER {
+fn remaining_s(expires: MonotonicTime, now: MonotonicTime) -> Option<u32> {
+    if expires == MonotonicTime::NEVER {
         return None;
     }
     let seconds = now.millis_until(expires).div_ceil(1000).max(1);

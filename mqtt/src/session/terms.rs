@@ -11,7 +11,7 @@ use crate::version::Version;
 pub(super) const LARGEST_PACKET: u32 = (MAX_FIXED_HEADER_BYTES + MAX_VARIABLE_INTEGER) as u32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub struct NegotiatedLimits {
     pub version: Version,
     /// Subscriptions made on this connection are No Local and Retain As Published.
     pub is_bridge: bool,
@@ -29,7 +29,7 @@ pub struct Terms {
     pub problem_information: bool,
 }
 
-impl Terms {
+impl NegotiatedLimits {
     /// Whether the packet is no larger than the client takes, once it goes without what
     /// may be left out.
     pub fn takes(&self, packet: &Packet<'_>) -> bool {

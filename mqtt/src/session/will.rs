@@ -2,12 +2,12 @@
 
 use quorate_model::retained;
 use quorate_model::session::will::Will as KeptWill;
-use quorate_model::stable_hash::ClientMark;
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::name::TopicName;
 
 use crate::codec::write_properties;
-use crate::message::{Message, Traits};
-use crate::moment::Moment;
+use crate::message::{Message, MessageMeta};
+use crate::moment::MonotonicTime;
 use crate::packet::LastWill;
 
 #[derive(Debug)]
@@ -22,10 +22,10 @@ impl Will {
     pub fn new(will: &LastWill<'_>) -> Self {
         let mut properties = Vec::new();
         write_properties(&will.properties, &mut properties);
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: will.qos,
             retain: will.retain,
-            expires: Moment::NEVER,
+            expires: MonotonicTime::NEVER,
             publisher: None,
         };
         Self {
@@ -61,12 +61,12 @@ impl Will {
     }
 
     /// The message that a will which the cluster kept is published as at that moment.
-    pub fn message_of(kept: &KeptWill, now: Moment) -> Message {
+    pub fn message_of(kept: &KeptWill, now: MonotonicTime) -> Message {
         let expires = kept.expiry_s.map(|seconds| now.plus_seconds(seconds));
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: kept.message.qos,
             retain: kept.retain,
-            expires: expires.unwrap_or(Moment::NEVER),
+            expires: expires.unwrap_or(MonotonicTime::NEVER),
             publisher: None,
         };
         let message = &kept.message;
@@ -79,10 +79,10 @@ impl Will {
     }
 
     /// The message as it is published at that moment.
-    pub(super) fn publish(&self, now: Moment, publisher: ClientMark) -> Message {
+    pub(super) fn publish(&self, now: MonotonicTime, publisher: ClientHash) -> Message {
         let expires = self.expiry_s.map(|seconds| now.plus_seconds(seconds));
-        let traits = Traits {
-            expires: expires.unwrap_or(Moment::NEVER),
+        let traits = MessageMeta {
+            expires: expires.unwrap_or(MonotonicTime::NEVER),
             publisher: Some(publisher),
             ..*self.message.traits()
         };

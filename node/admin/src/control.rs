@@ -4,16 +4,16 @@ use futures::future::BoxFuture;
 
 use crate::api::{
     ClusterStatus, CreateTokenRequest, DiscoveryStatus, HistoryEvent, JoinRequest, NewToken,
-    Problem, TokenInfo, Work,
+    Operation, Problem, TokenInfo,
 };
-use crate::client_control::ClientControl;
+use crate::client_control::ClientService;
 use crate::metric::Metric;
 
 pub type Reply<'a, T> = BoxFuture<'a, Result<T, Problem>>;
 
 /// What the API can ask of a node. Each call bounds its own time: the server
 /// waits for as long as the client does.
-pub trait Control: Send + Sync + 'static {
+pub trait AdminService: Send + Sync + 'static {
     /// Answers without a quorum, marked stale.
     fn status(&self) -> Reply<'_, ClusterStatus>;
 
@@ -26,15 +26,15 @@ pub trait Control: Send + Sync + 'static {
     /// Forms a cluster of this node alone, and returns when it is formed.
     fn init(&self) -> Reply<'_, ()>;
 
-    /// Starts joining. From its success on, [`Control::work`] tells of this
+    /// Starts joining. From its success on, [`AdminService::work`] tells of this
     /// join and of none before.
     fn join(&self, request: JoinRequest) -> Reply<'_, ()>;
 
-    /// Starts leaving; the rest is as with [`Control::join`].
+    /// Starts leaving; the rest is as with [`AdminService::join`].
     fn leave(&self) -> Reply<'_, ()>;
 
     /// The work that runs or ended last; `None` if there was none.
-    fn work(&self) -> Reply<'_, Option<Work>>;
+    fn work(&self) -> Reply<'_, Option<Operation>>;
 
     /// How this node looks for cores; `None` if it does not, by its configuration.
     fn discovery(&self) -> Reply<'_, Option<DiscoveryStatus>>;
@@ -54,13 +54,13 @@ pub trait Control: Send + Sync + 'static {
     /// Drops the old authority; refused while a node's certificate needs it.
     fn finish_rotation(&self) -> Reply<'_, ()>;
 
-    fn clients(&self) -> &dyn ClientControl;
+    fn clients(&self) -> &dyn ClientService;
 
     /// What readiness depends on. Answered from memory: a probe must not hang
     /// on what it probes.
     fn health(&self) -> Vec<Check>;
 
-    /// What is counted and measured. Answered from memory, as [`Control::health`] is.
+    /// What is counted and measured. Answered from memory, as [`AdminService::health`] is.
     fn metrics(&self) -> Vec<Metric>;
 }
 

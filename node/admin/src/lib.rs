@@ -1,6 +1,6 @@
 //! The administration of a node: an HTTP API, its client, health checks and metrics.
 //!
-//! The node implements [`Control`]; [`serve_unix`] and [`serve_tcp`] put it
+//! The node implements [`AdminService`]; [`serve_unix`] and [`serve_tcp`] put it
 //! behind HTTP, and [`AdminClient`] talks to it. What goes over the wire is in
 //! [`api`], and `/api/v1/openapi.json` is generated from the handlers.
 //!
@@ -18,7 +18,7 @@ mod server;
 mod socket_path;
 
 pub use client::{AdminClient, ClientError, UrlError};
-pub use client_control::{ClientControl, Span};
-pub use control::{Check, Control, Reply};
+pub use client_control::{ClientService, PageRequest};
+pub use control::{AdminService, Check, Reply};
 pub use metric::{Label, Metric, Sample};
 pub use server::{AdminSocket, BindError, serve_tcp, serve_unix};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use quorate_admin::api::TokenRole;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 
 use super::client_args::{BanCommand, ClientCommand, RouteCommand, SessionCommand};
 use super::palette::ColorChoice;
@@ -18,7 +18,7 @@ const MOST_CORES: i64 = quorate_model::limits::MAX_CORES as i64;
 const MOST_REPLICANTS: i64 = 100;
 const DATA_DIR_VARIABLE: &str = "QUORATE_NODE__DATA_DIR";
 /// Marks builds that contain planted bugs. The `jepsen` harness looks for the suffix.
-const VERSION: &str = if Planted::IS_POSSIBLE {
+const VERSION: &str = if ActiveMutant::IS_POSSIBLE {
     concat!(env!("CARGO_PKG_VERSION"), " (debug build)")
 } else {
     env!("CARGO_PKG_VERSION")

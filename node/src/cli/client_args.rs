@@ -2,7 +2,7 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use quorate_admin::Span;
+use quorate_admin::PageRequest;
 
 use super::ttl::Ttl;
 
@@ -96,8 +96,8 @@ pub(super) struct PageArgs {
     #[arg(long, value_name = "NAME")]
     pub(super) from: Option<String>,
     /// How many to show
-    #[arg(long, value_name = "N", default_value_t = Span::DEFAULT)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(Span::MAX)))]
+    #[arg(long, value_name = "N", default_value_t = PageRequest::DEFAULT)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(PageRequest::MAX)))]
     pub(super) limit: u32,
     /// Print JSON, for programs
     #[arg(long)]
@@ -105,8 +105,8 @@ pub(super) struct PageArgs {
 }
 
 impl PageArgs {
-    pub(super) fn span(&self) -> Span {
-        Span {
+    pub(super) fn span(&self) -> PageRequest {
+        PageRequest {
             from: self.from.clone(),
             limit: self.limit,
         }

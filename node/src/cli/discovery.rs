@@ -77,13 +77,13 @@ fn render(status: &DiscoveryStatus, palette: Palette) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_admin::api::FoundPlace;
+    use quorate_admin::api::DiscoveredAddress;
 
     use super::*;
 
     #[test]
     fn what_was_found_and_what_is_waited_for() {
-        let place = |address: &str, answer: Option<&str>| FoundPlace {
+        let place = |address: &str, answer: Option<&str>| DiscoveredAddress {
             address: address.to_owned(),
             answer: answer.map(str::to_owned),
         };

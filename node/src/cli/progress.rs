@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_admin::api::{Code, Finished, Problem, Work, WorkKind};
+use quorate_admin::api::{Code, Operation, OperationKind, OperationResult, Problem};
 use quorate_admin::{AdminClient, ClientError};
 use tokio::time::sleep;
 
@@ -51,11 +51,11 @@ async fn poll(
     client: &AdminClient,
     kind: &str,
     meter: &mut Meter<'_>,
-) -> Result<Finished, Failure> {
+) -> Result<OperationResult, Failure> {
     let mut last_answer = Instant::now();
     loop {
         match client.work().await {
-            Ok(Some(work)) if kind == "join" && work.kind == WorkKind::Leave => {
+            Ok(Some(work)) if kind == "join" && work.kind == OperationKind::Leave => {
                 let error = "the join was given up: somebody has asked the node to leave";
                 return Err(Problem::new(Code::TryAgain, error)
                     .with_hint("`quorate cluster status` shows what became of it")
@@ -106,7 +106,7 @@ impl<'a> Meter<'a> {
         }
     }
 
-    fn show(&mut self, work: &Work) -> Result<(), Failure> {
+    fn show(&mut self, work: &Operation) -> Result<(), Failure> {
         match self {
             Self::Bar(bar) => draw(bar, work),
             Self::Lines { output, last } => {
@@ -127,7 +127,7 @@ impl<'a> Meter<'a> {
     }
 }
 
-fn draw(bar: &ProgressBar, work: &Work) {
+fn draw(bar: &ProgressBar, work: &Operation) {
     bar.set_message(label(work));
     bar.set_length(work.total.unwrap_or(0));
     bar.set_position(work.done.unwrap_or(0));
@@ -142,7 +142,7 @@ fn set_style(bar: &ProgressBar, template: &str) {
 }
 
 /// `learner: 1200/3400 entries`
-fn label(work: &Work) -> String {
+fn label(work: &Operation) -> String {
     let step = step_of(work);
     match (work.done, work.total) {
         (Some(done), Some(total)) => format!("{step}: {done}/{total} entries"),
@@ -151,7 +151,7 @@ fn label(work: &Work) -> String {
     }
 }
 
-fn step_of(work: &Work) -> String {
+fn step_of(work: &Operation) -> String {
     let step = one_line(&work.step);
     match &work.obstacle {
         Some(obstacle) => format!("{step}: {}", one_line(obstacle)),
@@ -161,7 +161,7 @@ fn step_of(work: &Work) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_admin::api::WorkKind;
+    use quorate_admin::api::OperationKind;
 
     use super::*;
 
@@ -175,8 +175,8 @@ mod tests {
     #[test]
     fn labels() {
         let label = |done, total, obstacle: Option<&str>| {
-            label(&Work {
-                kind: WorkKind::Join,
+            label(&Operation {
+                kind: OperationKind::Join,
                 step: "learner".to_owned(),
                 done,
                 total,

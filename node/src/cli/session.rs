@@ -1,7 +1,7 @@
 //! `quorate session`.
 
 use quorate_admin::AdminClient;
-use quorate_admin::api::KeptSessionInfo;
+use quorate_admin::api::PersistentSessionInfo;
 
 use super::client::tell_rest;
 use super::client_args::SessionCommand;
@@ -49,7 +49,7 @@ pub(super) async fn run(
     }
 }
 
-fn table(sessions: &[KeptSessionInfo]) -> Table {
+fn table(sessions: &[PersistentSessionInfo]) -> Table {
     let mut table = Table::new(&[
         ("CLIENT", Align::Left),
         ("NODE", Align::Left),
@@ -75,7 +75,7 @@ fn table(sessions: &[KeptSessionInfo]) -> Table {
     table
 }
 
-fn ends(session: &KeptSessionInfo) -> &str {
+fn ends(session: &PersistentSessionInfo) -> &str {
     match (&session.ends, &session.node) {
         (Some(ends), _) => ends,
         (None, Some(_)) => "-",
@@ -85,12 +85,12 @@ fn ends(session: &KeptSessionInfo) -> &str {
 }
 
 /// The messages of a group are kept as if it were a client, by its filter.
-fn is_group(session: &KeptSessionInfo) -> bool {
+fn is_group(session: &PersistentSessionInfo) -> bool {
     session.client.starts_with("$share/")
 }
 
 /// How many messages there are for it, and a sign if there may be more.
-fn waiting(session: &KeptSessionInfo) -> String {
+fn waiting(session: &PersistentSessionInfo) -> String {
     match &session.waiting {
         Some(waiting) if waiting.is_all => waiting.messages.to_string(),
         Some(waiting) => format!("{}+", waiting.messages),
@@ -98,7 +98,7 @@ fn waiting(session: &KeptSessionInfo) -> String {
     }
 }
 
-fn portrait(session: &KeptSessionInfo) -> String {
+fn portrait(session: &PersistentSessionInfo) -> String {
     let node = session.node.as_deref();
     let bytes = session
         .waiting

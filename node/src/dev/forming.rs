@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use quorate_admin::ClientError;
 use quorate_admin::api::{
-    ClusterStatus, Code, CreateTokenRequest, Finished, JoinRequest, NodeState, Phase, Problem,
-    TokenRole, Work,
+    ClusterStatus, Code, CreateTokenRequest, JoinRequest, NodeState, Operation, OperationResult,
+    Phase, Problem, TokenRole,
 };
 use tokio::time::sleep;
 
@@ -142,7 +142,7 @@ async fn join(
     loop {
         check_alive(nodes, output)?;
         let step = match client.work().await {
-            Ok(Some(Work {
+            Ok(Some(Operation {
                 finished: Some(finished),
                 ..
             })) => return joined(&nodes[at], finished),
@@ -163,7 +163,7 @@ async fn join(
     }
 }
 
-fn joined(node: &NodeProcess, finished: Finished) -> Result<(), Failure> {
+fn joined(node: &NodeProcess, finished: OperationResult) -> Result<(), Failure> {
     if finished.ok {
         return Ok(());
     }

@@ -4,11 +4,11 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::time::Duration;
 
 use quorate_broker::{
-    AuthenticationConfig, BrokerConfig, Carrier, ClientCertificates, ListenerConfig,
+    AuthenticationConfig, BrokerConfig, ClientCertificates, ListenerConfig, ListenerTransport,
     SharedStrategy, TlsConfig, TlsVersion, WebSocketConfig,
 };
 use quorate_conf::{Config, MqttConfig};
-use quorate_model::retained::{QoS, RetainedBound};
+use quorate_model::retained::{QoS, RetainedQuota};
 use quorate_mqtt::limits::Limits;
 
 pub(super) fn broker_config(config: &Config, hash_seed: u64) -> BrokerConfig {
@@ -22,7 +22,7 @@ pub(super) fn broker_config(config: &Config, hash_seed: u64) -> BrokerConfig {
         limits: limits(mqtt),
         max_partial_packet_bytes: mqtt.max_partial_packet_bytes.bytes() as usize,
         max_sessions: mqtt.max_sessions as usize,
-        retained_bound: RetainedBound {
+        retained_bound: RetainedQuota {
             messages: mqtt.max_retained_messages,
             bytes: mqtt.max_retained_bytes.bytes(),
         },
@@ -58,13 +58,13 @@ fn listener(listener: &quorate_conf::ListenerConfig) -> ListenerConfig {
     }
 }
 
-fn carrier(carrier: &quorate_conf::Carrier) -> Carrier {
+fn carrier(carrier: &quorate_conf::ListenerTransport) -> ListenerTransport {
     match carrier {
-        quorate_conf::Carrier::Stream {
+        quorate_conf::ListenerTransport::Stream {
             proxy_protocol,
             tls,
             websocket,
-        } => Carrier::Stream {
+        } => ListenerTransport::Stream {
             proxy_protocol: *proxy_protocol,
             tls: tls.as_ref().map(tls_config),
             websocket: websocket.as_ref().map(|websocket| WebSocketConfig {
@@ -72,7 +72,7 @@ fn carrier(carrier: &quorate_conf::Carrier) -> Carrier {
                 max_message_bytes: websocket.max_message_size.bytes(),
             }),
         },
-        quorate_conf::Carrier::Quic { tls } => Carrier::Quic {
+        quorate_conf::ListenerTransport::Quic { tls } => ListenerTransport::Quic {
             tls: tls_config(tls),
         },
     }
@@ -171,7 +171,7 @@ mod tests {
         assert_eq!(broker.limits.session_expiry_v3_s, 3600);
         assert!(!broker.limits.retain_available);
         assert_eq!(broker.limits.max_qos, QoS::AtLeastOnce);
-        let bound = RetainedBound {
+        let bound = RetainedQuota {
             messages: 9,
             bytes: 2_048,
         };

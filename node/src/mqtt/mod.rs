@@ -9,9 +9,9 @@ use std::time::Duration;
 
 pub(crate) use broker_metrics::BrokerMetrics;
 use quorate_admin::api::{Code, Problem};
-use quorate_broker::{Broker, ListenerError, Neighbours, StartError};
+use quorate_broker::{Broker, ListenerError, Peers, StartError};
 use quorate_conf::Config;
-use quorate_wiring::{ClusterPlane, Member};
+use quorate_wiring::{ClusterControlPlane, ClusterHandle};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::task::JoinError;
 
@@ -26,8 +26,8 @@ const LOOK_AT_BROKER_EVERY: Duration = Duration::from_secs(1);
 /// Without listeners there is nothing to serve.
 pub(crate) async fn serve(
     config: Config,
-    member: Member,
-    neighbours: Neighbours,
+    member: ClusterHandle,
+    neighbours: Peers,
     metrics: BrokerMetrics,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Problem> {
@@ -44,7 +44,7 @@ pub(crate) async fn serve(
     }
     let broker_config = config::broker_config(&config, hash_seed()?);
     let visibility_wait = config.subscribe.visibility_wait.get();
-    let (plane, proposing) = ClusterPlane::new(member, visibility_wait);
+    let (plane, proposing) = ClusterControlPlane::new(member, visibility_wait);
     let mut proposing = tokio::spawn(proposing);
     let broker = Broker::start_among(broker_config, plane, neighbours);
     let broker = broker.map_err(|error| why_not(&error))?;

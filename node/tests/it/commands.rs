@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
-use quorate_admin::api::{ClusterStatus, Code, HistoryEvent, Phase, Problem, WorkKind};
+use quorate_admin::api::{ClusterStatus, Code, HistoryEvent, OperationKind, Phase, Problem};
 use rustix::process::Signal;
 use tokio::task::spawn_blocking;
 
@@ -167,7 +167,7 @@ async fn work_that_is_forgotten_does_not_hang() {
 async fn a_join_that_is_given_up_elsewhere_has_not_succeeded() {
     let served = Served::start().await;
     let mut given_up = finished("gave up joining", None);
-    given_up.kind = WorkKind::Leave;
+    given_up.kind = OperationKind::Leave;
     served.node.script.lock().unwrap().work = [step("asking", None), given_up].into();
     let line = ["node", "join", "--core", "core1@127.0.0.1"];
     let ended = served.run(&line).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use quorate_broker::{Neighbours, Tenure};
+use quorate_broker::{Peers, ServingLease};
 use quorate_core::ApplyObserver;
 use quorate_core::CoreNode;
 use quorate_model::cluster::ban::BanSubject;
@@ -15,10 +15,10 @@ use quorate_model::state::change::Change;
 use quorate_model::state::notice::Notice;
 use quorate_model::state::reply::Applied;
 use quorate_model::state::view::ClusterView;
-use quorate_replicant::{Heed, Replicant, Standing};
+use quorate_replicant::{Readiness, Replicant, ViewObserver};
 use tokio::time::Instant;
 
-use crate::member::Member;
+use crate::member::ClusterHandle;
 
 /// How often it is looked until when the lease lasts.
 const LOOK: Duration = Duration::from_millis(100);
@@ -30,8 +30,8 @@ const ANNOUNCED: Duration = Duration::from_secs(2);
 const LOOK_AT_OTHERS: Duration = Duration::from_secs(1);
 
 /// For either role.
-pub struct Heeding {
-    neighbours: Neighbours,
+pub struct BrokerObserver {
+    neighbours: Peers,
     heeded: Mutex<Heeded>,
     /// What the broker has not done yet of what a core was told.
     under_way: Mutex<Vec<BoxFuture<'static, ()>>>,
@@ -54,8 +54,8 @@ impl Heeded {
     }
 }
 
-impl Heeding {
-    pub fn new(neighbours: Neighbours) -> Self {
+impl BrokerObserver {
+    pub fn new(neighbours: Peers) -> Self {
         Self {
             neighbours,
             heeded: Mutex::default(),
@@ -72,7 +72,7 @@ impl Heeding {
     }
 }
 
-impl ApplyObserver for Heeding {
+impl ApplyObserver for BrokerObserver {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
         let Some(applied) = applied.filter(|_| self.is_news(state)) else {
             return;
@@ -118,7 +118,7 @@ impl ApplyObserver for Heeding {
     }
 }
 
-impl Heed for Heeding {
+impl ViewObserver for BrokerObserver {
     fn members_changed(&self, view: &ClusterView) {
         self.neighbours.members_changed(view);
     }
@@ -147,21 +147,21 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// this node does not. Ends with the node.
 ///
 /// With `goes_on`, a node that has once served does so whatever happens.
-pub async fn fence(member: Member, neighbours: Neighbours, goes_on: bool) {
+pub async fn fence(member: ClusterHandle, neighbours: Peers, goes_on: bool) {
     let fence = Fence {
         neighbours,
         goes_on,
         has_served: false,
     };
     match member {
-        Member::Core(node) => fence.keep_core(&node).await,
-        Member::Replicant(node) => fence.keep_replicant(&node).await,
+        ClusterHandle::Core(node) => fence.keep_core(&node).await,
+        ClusterHandle::Replicant(node) => fence.keep_replicant(&node).await,
     }
 }
 
 /// Has the clients of a node that was cut off find another one. Not if the others are no better
 /// off: then the trouble is the cores'.
-pub async fn send_away(member: Member, neighbours: Neighbours, grace: Duration) {
+pub async fn send_away(member: ClusterHandle, neighbours: Peers, grace: Duration) {
     let mut worse_off_since = None;
     loop {
         tokio::time::sleep(LOOK_AT_OTHERS).await;
@@ -179,7 +179,7 @@ pub async fn send_away(member: Member, neighbours: Neighbours, grace: Duration) 
 }
 
 struct Fence {
-    neighbours: Neighbours,
+    neighbours: Peers,
     goes_on: bool,
     has_served: bool,
 }
@@ -188,16 +188,16 @@ impl Fence {
     fn set(&mut self, leased_until: Option<Instant>) {
         self.has_served |= leased_until.is_some();
         self.neighbours.serve(match leased_until {
-            _ if self.goes_on && self.has_served => Tenure::Lasting,
-            Some(end) => Tenure::Until(end),
-            None => Tenure::Over,
+            _ if self.goes_on && self.has_served => ServingLease::Lasting,
+            Some(end) => ServingLease::Until(end),
+            None => ServingLease::Over,
         });
     }
 
     async fn keep_replicant(mut self, replicant: &Replicant) {
         let mut standing = replicant.watch_standing();
         loop {
-            let is_ready = *standing.borrow_and_update() == Standing::Ready;
+            let is_ready = *standing.borrow_and_update() == Readiness::Ready;
             self.set(replicant.leased_until().filter(|_| is_ready));
             // The lease is renewed without a word.
             let changed = tokio::time::timeout(LOOK, standing.changed()).await;

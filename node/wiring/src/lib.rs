@@ -12,6 +12,6 @@ mod heeding;
 mod member;
 mod plane;
 
-pub use heeding::{Heeding, fence, send_away};
-pub use member::Member;
-pub use plane::ClusterPlane;
+pub use heeding::{BrokerObserver, fence, send_away};
+pub use member::ClusterHandle;
+pub use plane::ClusterControlPlane;

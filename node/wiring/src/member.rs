@@ -1,11 +1,11 @@
 //! This node's part in the cluster, whatever its role is.
 
 use futures::future::join_all;
-use quorate_broker::{Decided, Unavailable};
+use quorate_broker::{Committed, Unavailable};
 use quorate_core::CoreNode;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::{Dealt, GroupWish, LogRead, Portion};
-use quorate_model::protocol::control::{ControlAnswer, ControlRequest, Role};
+use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, Role};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
@@ -16,12 +16,12 @@ use quorate_replicant::Replicant;
 /// Enough to tell whether it is this node that is cut off, or all are.
 const MOST_ASKED: usize = 9;
 
-pub enum Member {
+pub enum ClusterHandle {
     Core(CoreNode),
     Replicant(Replicant),
 }
 
-impl Member {
+impl ClusterHandle {
     pub(crate) fn timing(&self) -> &Timing {
         match self {
             Self::Core(node) => node.timing(),
@@ -31,20 +31,20 @@ impl Member {
 
     /// Has the commands committed in order, and seen by this node, however long it takes. An
     /// error says that this life of the node is over, or has not begun.
-    pub async fn propose(&self, commands: Vec<Command>) -> Result<Decided, Unavailable> {
+    pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, Unavailable> {
         match self {
             Self::Core(node) => {
                 let core = node.core();
                 let core = core.ok_or_else(|| unavailable("the node is in no cluster"))?;
                 let committed = core.propose_many(commands).await.map_err(unavailable)?;
-                Ok(Decided {
+                Ok(Committed {
                     revision: committed.revision,
                     replies: committed.replies,
                 })
             }
             Self::Replicant(node) => {
                 let committed = node.propose(commands).await.map_err(unavailable)?;
-                Ok(Decided {
+                Ok(Committed {
                     revision: committed.revision,
                     replies: committed.replies,
                 })
@@ -66,7 +66,7 @@ impl Member {
 
     /// What has come to a shard that clients of this node may want. Held back until there is
     /// something, or for a while.
-    pub async fn read_log(&self, read: LogRead) -> Result<Portion, Unavailable> {
+    pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, Unavailable> {
         match self {
             Self::Core(node) => node.read_log(read).await.map_err(unavailable),
             Self::Replicant(node) => node.read_log(read).await.map_err(unavailable),
@@ -75,7 +75,10 @@ impl Member {
 
     /// What there is for the members that a group has at this node. None if the log has nothing for
     /// that group.
-    pub async fn take_for_group(&self, wish: GroupWish) -> Result<Option<Dealt>, Unavailable> {
+    pub async fn take_for_group(
+        &self,
+        wish: GroupFetch,
+    ) -> Result<Option<Assignment>, Unavailable> {
         let dealt = match self {
             Self::Core(node) => node.take_for_group(wish).await,
             Self::Replicant(node) => node.take_for_group(wish).await,
@@ -104,7 +107,7 @@ impl Member {
         &self,
         node: NodeId,
         request: ControlRequest,
-    ) -> Result<ControlAnswer, String> {
+    ) -> Result<ControlResponse, String> {
         match self {
             Self::Core(core) => core.ask(node, request).await,
             Self::Replicant(replicant) => replicant.ask(node, request).await,
@@ -156,7 +159,7 @@ impl Member {
             .map(|node| self.ask(*node, ControlRequest::Report));
         let mut reached = 0;
         for answer in join_all(asked).await {
-            if let Ok(ControlAnswer::Report(report)) = answer {
+            if let Ok(ControlResponse::Report(report)) = answer {
                 // Of a core it is not said whether it may serve: it may lead alone.
                 if report.role == Role::Ready {
                     return true;
@@ -194,7 +197,7 @@ impl Member {
     }
 }
 
-impl Clone for Member {
+impl Clone for ClusterHandle {
     fn clone(&self) -> Self {
         match self {
             Self::Core(node) => Self::Core(node.clone()),

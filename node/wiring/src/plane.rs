@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use quorate_broker::{ControlPlane, DealtDone, Decided, Done, Patience, ReadDone};
+use quorate_broker::{
+    AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, VisibilityWait,
+};
 use quorate_model::ids::Revision;
-use quorate_model::message_log::{GroupWish, LogRead};
+use quorate_model::message_log::{GroupFetch, LogRead};
 use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::view::ClusterView;
@@ -15,7 +17,7 @@ use quorate_transport::Backoff;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::member::{Member, unavailable};
+use crate::member::{ClusterHandle, unavailable};
 
 /// Proposals of reactors that wait while one is on its way. A reactor has a few at a
 /// time, and gathers the rest itself.
@@ -29,9 +31,9 @@ const BYTES_AT_ONCE: usize = 4 * 1024 * 1024;
 /// limit they would starve those, time out while they wait for the channel, and retry.
 const MAX_GROUP_POLLS: usize = 768;
 
-pub struct ClusterPlane {
-    member: Member,
-    proposals: mpsc::Sender<(Vec<Command>, Done)>,
+pub struct ClusterControlPlane {
+    member: ClusterHandle,
+    proposals: mpsc::Sender<(Vec<Command>, ProposalCallback)>,
     runtime: Handle,
     read_backoff: ShardBackoff,
     group_backoff: ShardBackoff,
@@ -59,9 +61,12 @@ impl ShardBackoff {
     }
 }
 
-impl ClusterPlane {
+impl ClusterControlPlane {
     /// The plane, and the task that serves it until the plane is gone.
-    pub fn new(member: Member, visibility_wait: Duration) -> (Arc<Self>, BoxFuture<'static, ()>) {
+    pub fn new(
+        member: ClusterHandle,
+        visibility_wait: Duration,
+    ) -> (Arc<Self>, BoxFuture<'static, ()>) {
         let (proposals, receiver) = mpsc::channel(WAITING_PROPOSALS);
         // Boxed, so that the task is compiled with this crate's optimization level.
         let serving = Box::pin(serve(member.clone(), receiver));
@@ -78,8 +83,8 @@ impl ClusterPlane {
     }
 }
 
-impl ControlPlane for ClusterPlane {
-    fn propose(&self, commands: Vec<Command>, done: Done) {
+impl ControlPlane for ClusterControlPlane {
+    fn propose(&self, commands: Vec<Command>, done: ProposalCallback) {
         let Err(refused) = self.proposals.try_send((commands, done)) else {
             return;
         };
@@ -98,13 +103,13 @@ impl ControlPlane for ClusterPlane {
     fn when_heeded(
         &self,
         revision: Revision,
-        patience: Patience,
+        patience: VisibilityWait,
         then: Box<dyn FnOnce(bool) + Send>,
     ) {
         let member = self.member.clone();
         let wait = match patience {
-            Patience::Brief => self.visibility_wait,
-            Patience::Lasting => self
+            VisibilityWait::Brief => self.visibility_wait,
+            VisibilityWait::Lasting => self
                 .visibility_wait
                 .max(self.member.timing().failover_timeout),
         };
@@ -117,20 +122,20 @@ impl ControlPlane for ClusterPlane {
         }));
     }
 
-    fn write_log(&self, shard: u8, commands: Vec<Command>, done: Done) {
+    fn write_log(&self, shard: u8, commands: Vec<Command>, done: ProposalCallback) {
         let member = self.member.clone();
         let _entered = self.runtime.enter();
         // It ends with the node.
         drop(quorate_core::spawn(async move {
             let written = member.write_log(shard, commands).await;
-            done(written.map(|written| Decided {
+            done(written.map(|written| Committed {
                 revision: written.revision,
                 replies: written.replies,
             }));
         }));
     }
 
-    fn read_log(&self, read: LogRead, done: ReadDone) {
+    fn read_log(&self, read: LogRead, done: ReadCallback) {
         let (backoff, shard) = (self.read_backoff.clone(), read.shard);
         let member = self.member.clone();
         let _entered = self.runtime.enter();
@@ -142,7 +147,7 @@ impl ControlPlane for ClusterPlane {
         }));
     }
 
-    fn take_for_group(&self, wish: GroupWish, done: DealtDone) {
+    fn take_for_group(&self, wish: GroupFetch, done: AssignmentCallback) {
         let (backoff, shard) = (self.group_backoff.clone(), wish.shard);
         let (member, polls) = (self.member.clone(), Arc::clone(&self.group_polls));
         let _entered = self.runtime.enter();
@@ -159,7 +164,10 @@ impl ControlPlane for ClusterPlane {
 
 /// One proposal is on its way; what comes meanwhile becomes the next. So the order of
 /// the callers is the order of the log.
-async fn serve(member: Member, mut proposals: mpsc::Receiver<(Vec<Command>, Done)>) {
+async fn serve(
+    member: ClusterHandle,
+    mut proposals: mpsc::Receiver<(Vec<Command>, ProposalCallback)>,
+) {
     let mut next = proposals.recv().await;
     while let Some((mut commands, done)) = next.take() {
         let mut callers = vec![(commands.len(), done)];
@@ -191,11 +199,11 @@ fn bytes_of(commands: &[Command]) -> usize {
     commands.iter().map(command_bytes).sum()
 }
 
-fn answer(callers: Vec<(usize, Done)>, decided: Decided) {
+fn answer(callers: Vec<(usize, ProposalCallback)>, decided: Committed) {
     let revision = decided.revision;
     let mut rest = decided.replies.into_iter();
     for (count, done) in callers {
         let replies = rest.by_ref().take(count).collect();
-        done(Ok(Decided { revision, replies }));
+        done(Ok(Committed { revision, replies }));
     }
 }

@@ -8,8 +8,8 @@ use crate::segments::file::SegmentFile;
 use crate::segments::frame::{
     BLOCK_BYTES, FrameHead, HeadError, SegmentHead, Stored, VERSION, stored, whole_blocks,
 };
-use crate::segments::index::Place;
-use crate::segments::spares::{Spares, segments};
+use crate::segments::index::ValueLocation;
+use crate::segments::spares::{SpareSegments, segments};
 use crate::segments::state::{Segment, State};
 use crate::watermark::Watermark;
 
@@ -23,7 +23,7 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
         Watermark::create(directory)?;
     }
     let watermark = Watermark::open(directory)?;
-    let mut state = State::new(Spares::open(directory, options)?, watermark);
+    let mut state = State::new(SpareSegments::open(directory, options)?, watermark);
     let mut next: Option<(u64, u64)> = None;
     for segment in files {
         let SegmentHead {
@@ -91,7 +91,11 @@ fn replay(state: &mut State, segment: Segment) -> Result<u64, StoreError> {
                     key,
                     at: within,
                     length,
-                } => state.put(tree, key, Place::new(head.number, at + within, length)),
+                } => state.put(
+                    tree,
+                    key,
+                    ValueLocation::new(head.number, at + within, length),
+                ),
                 Stored::Remove { tree, key } => state.remove(tree, key),
             }
         }

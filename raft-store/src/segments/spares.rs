@@ -16,7 +16,7 @@ const SEGMENT: &str = "segment";
 /// Files for segments to come: one that is done with, or one that is being filled with zeroes
 /// while the newest segment still has room.
 #[derive(Debug)]
-pub(crate) struct Spares {
+pub(crate) struct SpareSegments {
     directory: PathBuf,
     options: SegmentOptions,
     /// How large the next one is made.
@@ -27,7 +27,7 @@ pub(crate) struct Spares {
     made: u64,
 }
 
-impl Spares {
+impl SpareSegments {
     /// Removes what an earlier process had in stock.
     pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<Self, StoreError> {
         for entry in read_directory(directory)? {
@@ -128,7 +128,7 @@ impl Spares {
     }
 }
 
-impl Drop for Spares {
+impl Drop for SpareSegments {
     fn drop(&mut self) {
         if let Some(being_made) = self.being_made.take() {
             // What it made, or why not, is of no use any more.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use crate::segments::file::SegmentFile;
 use crate::segments::frame::{BLOCK_BYTES, Frame, SegmentHead, whole_blocks};
-use crate::segments::index::{Index, Place};
+use crate::segments::index::{Index, ValueLocation};
 use crate::segments::key::Key;
-use crate::segments::spares::Spares;
+use crate::segments::spares::SpareSegments;
 use crate::watermark::Watermark;
 use crate::{StoreError, Tree, Write};
 
@@ -27,7 +27,7 @@ pub(crate) struct State {
     next_frame: u64,
     /// Where in the newest segment the frame goes.
     at: usize,
-    spares: Spares,
+    spares: SpareSegments,
     watermark: Watermark,
 }
 
@@ -46,7 +46,7 @@ pub(crate) enum Value {
     Held(Vec<u8>),
     Stored {
         file: Arc<SegmentFile>,
-        place: Place,
+        place: ValueLocation,
     },
 }
 
@@ -72,7 +72,7 @@ impl Segment {
 
 impl State {
     /// With nothing but the files; [`State::found`] says what is in them.
-    pub(crate) fn new(spares: Spares, watermark: Watermark) -> Self {
+    pub(crate) fn new(spares: SpareSegments, watermark: Watermark) -> Self {
         Self {
             segments: VecDeque::new(),
             index: Index::default(),
@@ -116,7 +116,7 @@ impl State {
         }
     }
 
-    pub(crate) fn put(&mut self, tree: Tree, key: Key, place: Place) {
+    pub(crate) fn put(&mut self, tree: Tree, key: Key, place: ValueLocation) {
         let before = self.index.put(tree, key, place);
         self.forget(tree, before);
         if let Some(segment) = self.segment_mut(place.segment) {
@@ -161,7 +161,7 @@ impl State {
             match write {
                 Write::Put { tree, key, value } => {
                     let at = at + Frame::length_of(write) - value.len();
-                    let place = Place::new(segment, at, value.len());
+                    let place = ValueLocation::new(segment, at, value.len());
                     self.put(*tree, short(key), place);
                 }
                 Write::Remove { tree, key } => self.remove(*tree, short(key)),
@@ -259,7 +259,7 @@ impl State {
         Ok(())
     }
 
-    fn forget(&mut self, tree: Tree, place: Option<Place>) {
+    fn forget(&mut self, tree: Tree, place: Option<ValueLocation>) {
         if let Some(place) = place
             && let Some(segment) = self.segment_mut(place.segment)
         {
@@ -288,14 +288,14 @@ impl State {
 }
 
 impl Segment {
-    fn count(&mut self, tree: Tree, place: Place) {
+    fn count(&mut self, tree: Tree, place: ValueLocation) {
         match tree {
             Tree::Log => self.log_keys += 1,
             Tree::Meta | Tree::Snapshot => self.other_bytes += place.length as usize,
         }
     }
 
-    fn uncount(&mut self, tree: Tree, place: Place) {
+    fn uncount(&mut self, tree: Tree, place: ValueLocation) {
         match tree {
             Tree::Log => self.log_keys -= 1,
             Tree::Meta | Tree::Snapshot => self.other_bytes -= place.length as usize,

@@ -5,14 +5,14 @@ use std::sync::{Arc, RwLock};
 
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{RaftSnapshotBuilder as _, Vote};
-use quorate_model::mutant::{Mutant, Planted};
+use quorate_model::mutant::{ActiveMutant, Mutant};
 use quorate_raft_store::{Engine, MemoryEngine, Offload, StoreConfig, Tree, open};
 
 use crate::common::{
     self, ChainMachine, Opened, TestTypes, entry, log_id, open_configured, open_engine,
 };
 
-fn config(planted: Planted) -> StoreConfig {
+fn config(planted: ActiveMutant) -> StoreConfig {
     StoreConfig {
         offload: Offload::Inline,
         planted,
@@ -20,15 +20,15 @@ fn config(planted: Planted) -> StoreConfig {
     }
 }
 
-fn opened(engine: &Arc<MemoryEngine>, planted: Planted) -> Opened {
+fn opened(engine: &Arc<MemoryEngine>, planted: ActiveMutant) -> Opened {
     open_configured(Arc::clone(engine) as Arc<dyn Engine>, config(planted)).unwrap()
 }
 
 #[tokio::test]
 async fn forget_vote_forgets_the_vote() {
     for (planted, kept) in [
-        (Planted::NOTHING, true),
-        (Planted::new(Mutant::ForgetVote), false),
+        (ActiveMutant::NOTHING, true),
+        (ActiveMutant::new(Mutant::ForgetVote), false),
     ] {
         let engine = Arc::new(MemoryEngine::new());
         let mut store = opened(&engine, planted);
@@ -42,8 +42,8 @@ async fn forget_vote_forgets_the_vote() {
 #[tokio::test]
 async fn ack_before_sync_acknowledges_what_a_power_loss_takes() {
     for (planted, kept) in [
-        (Planted::NOTHING, true),
-        (Planted::new(Mutant::AckBeforeSync), false),
+        (ActiveMutant::NOTHING, true),
+        (ActiveMutant::new(Mutant::AckBeforeSync), false),
     ] {
         let engine = Arc::new(MemoryEngine::new());
         let machine = Arc::new(RwLock::new(ChainMachine::default()));
@@ -65,7 +65,10 @@ async fn ack_before_sync_acknowledges_what_a_power_loss_takes() {
 
 #[tokio::test]
 async fn snapshot_off_by_one_is_refused_at_the_next_start() {
-    for planted in [Planted::NOTHING, Planted::new(Mutant::SnapshotOffByOne)] {
+    for planted in [
+        ActiveMutant::NOTHING,
+        ActiveMutant::new(Mutant::SnapshotOffByOne),
+    ] {
         let engine = Arc::new(MemoryEngine::new());
         let mut store = opened(&engine, planted);
         let entries = common::append(&mut store.log, 1, 0..10).await;
@@ -83,12 +86,13 @@ async fn snapshot_off_by_one_is_refused_at_the_next_start() {
         match open_engine(engine) {
             Ok(again) => {
                 let applied = again.machine.read().unwrap().applied;
-                assert_eq!((planted, applied), (Planted::NOTHING, 10));
+                assert_eq!((planted, applied), (ActiveMutant::NOTHING, 10));
                 again.close();
             }
             Err(error) => {
                 assert!(
-                    planted != Planted::NOTHING && error.to_string().contains("ends elsewhere")
+                    planted != ActiveMutant::NOTHING
+                        && error.to_string().contains("ends elsewhere")
                 );
             }
         }

@@ -29,7 +29,7 @@ pub enum Event {
     /// It has happened.
     Ok {
         operation: u64,
-        answer: Answer,
+        answer: Response,
     },
     /// It has not happened, and will not.
     Fail {
@@ -131,7 +131,7 @@ pub enum Action {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum Response {
     Done,
     Entered { session_present: bool },
     Retained { message: String },
@@ -164,7 +164,7 @@ pub enum Stage {
         what: String,
         /// Those that it strikes. The others are to go on as if nothing had happened.
         nodes: Vec<String>,
-        harm: Harm,
+        harm: FaultEffect,
     },
     /// It was seen to do what it is meant to do.
     Bites {
@@ -176,7 +176,7 @@ pub enum Stage {
 /// What a fault may excuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Harm {
+pub enum FaultEffect {
     /// The process is gone, and what it had in its memory.
     Death,
     /// The node does not hear of others, or they of it.

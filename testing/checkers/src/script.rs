@@ -3,9 +3,9 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::history::{
-    Action, Answer, Census, Entry, Event, Harm, Message, Micros, Phase, Receipt, Stage,
+    Action, Census, Entry, Event, FaultEffect, Message, Micros, Phase, Receipt, Response, Stage,
 };
-use crate::story::Story;
+use crate::story::IndexedHistory;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Script {
@@ -20,8 +20,8 @@ impl Script {
         Self::default()
     }
 
-    pub(crate) fn story(&self) -> Story {
-        Story::of(&self.entries)
+    pub(crate) fn story(&self) -> IndexedHistory {
+        IndexedHistory::of(&self.entries)
     }
 
     fn add(mut self, event: Event) -> Self {
@@ -39,7 +39,7 @@ impl Script {
         self.add(Event::Invoke { operation, action })
     }
 
-    fn answer(self, answer: Answer) -> Self {
+    fn answer(self, answer: Response) -> Self {
         let operation = self.operations;
         self.add(Event::Ok { operation, answer })
     }
@@ -64,7 +64,7 @@ impl Script {
             is_lasting,
             will,
         });
-        script.answer(Answer::Entered { session_present })
+        script.answer(Response::Entered { session_present })
     }
 
     pub(crate) fn enter(self, connection: u32, client: &str, node: &str) -> Self {
@@ -100,7 +100,7 @@ impl Script {
             filter,
             qos,
         });
-        script.answer(Answer::Done)
+        script.answer(Response::Done)
     }
 
     /// There is no SUBACK.
@@ -136,14 +136,14 @@ impl Script {
         let script = script.ask(Action::Unsubscribe { connection, filter });
         script.add(Event::Ok {
             operation,
-            answer: Answer::Done,
+            answer: Response::Done,
         })
     }
 
     pub(crate) fn unsubscribe(self, connection: u32, filter: &str) -> Self {
         let filter = filter.to_owned();
         let script = self.ask(Action::Unsubscribe { connection, filter });
-        script.answer(Answer::Done)
+        script.answer(Response::Done)
     }
 
     pub(crate) fn publish(self, connection: u32, id: &str, topic: &str, qos: u8) -> Self {
@@ -177,7 +177,7 @@ impl Script {
         let operation = self.sending(id);
         self.add(Event::Ok {
             operation,
-            answer: Answer::Done,
+            answer: Response::Done,
         })
     }
 
@@ -199,7 +199,7 @@ impl Script {
         let topic = topic.to_owned();
         let message = id.to_owned();
         let script = self.ask(Action::Read { connection, topic });
-        script.answer(Answer::Retained { message })
+        script.answer(Response::Retained { message })
     }
 
     pub(crate) fn read_nothing(self, connection: u32, topic: &str) -> Self {
@@ -252,7 +252,7 @@ impl Script {
         self.add(Event::Ended { connection, why })
     }
 
-    pub(crate) fn fault(mut self, what: &str, nodes: &[&str], harm: Harm) -> Self {
+    pub(crate) fn fault(mut self, what: &str, nodes: &[&str], harm: FaultEffect) -> Self {
         self.faults += 1;
         let stage = Stage::Begins {
             what: what.to_owned(),

@@ -11,7 +11,7 @@ use libfuzzer_sys::fuzz_target;
 use openraft::{EmptyNode, Entry, TokioRuntime};
 use quorate_model::protocol::frame::{self, Format};
 use quorate_raft_store::{
-    Capture, Engine, Image, Machine, MachineError, MemoryEngine, Payload, SnapshotFile,
+    Capture, Engine, SnapshotEncoder, Machine, MachineError, MemoryEngine, Payload, SnapshotFile,
     StoreConfig, Tree, Write, open,
 };
 
@@ -119,7 +119,7 @@ struct Anything;
 
 struct Nothing;
 
-impl Image for Nothing {
+impl SnapshotEncoder for Nothing {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         None
     }

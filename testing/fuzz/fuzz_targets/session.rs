@@ -10,13 +10,13 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::codec::frame::{MAX_FIXED_HEADER_BYTES, MAX_VARIABLE_INTEGER, Split, split};
 use quorate_mqtt::codec::{PublishHead, decode, encode};
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::message::{Passing, SessionNumber, Traits};
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::message::{MessageRef, SessionNumber, MessageMeta};
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::packet::{Connect, LastWill, Packet, PublishProperties};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{
-    Accepted, Context, Delivery, Farewell, GroupNumber, Input, Opening, Outbox, Output, Session,
-    Ticket,
+    Accepted, Context, Delivery, DisconnectReason, GroupNumber, Input, ConnectParams, Outbox, Output, Session,
+    AckToken,
 };
 use quorate_mqtt::version::Version;
 
@@ -34,10 +34,10 @@ struct Wire {
 struct World<'a> {
     bytes: &'a [u8],
     limits: Limits,
-    now: Moment,
+    now: MonotonicTime,
     session: Option<Session>,
     wire: Wire,
-    tickets: Vec<Ticket>,
+    tickets: Vec<AckToken>,
 }
 
 impl Wire {
@@ -62,7 +62,7 @@ impl Outbox for Wire {
         self.check(&bytes);
     }
 
-    fn send_message(&mut self, head: &PublishHead<'_>, message: &Passing<'_>) {
+    fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         assert!(self.room > 0);
         self.room -= 1;
         let mut bytes = Vec::new();
@@ -79,7 +79,7 @@ impl<'a> World<'a> {
         byte.copied().unwrap_or_default()
     }
 
-    fn opening(&mut self) -> Opening {
+    fn opening(&mut self) -> ConnectParams {
         let [flags, quota, aliases, expiry_s] = [(); 4].map(|()| self.byte());
         let version = [Version::V3_1, Version::V3_1_1, Version::V5][usize::from(flags) % 3];
         let mut connect = Connect::new(version, "c");
@@ -103,7 +103,7 @@ impl<'a> World<'a> {
             connect.auth_method = (flags & 16 != 0).then_some("m");
         }
         let fresh = || ClientId::new("fresh").unwrap();
-        let opening = Opening::negotiate(&connect, &self.limits, fresh).unwrap();
+        let opening = ConnectParams::negotiate(&connect, &self.limits, fresh).unwrap();
         self.wire = Wire {
             version,
             max_bytes: opening.terms.max_packet_bytes as usize,
@@ -175,11 +175,11 @@ impl<'a> World<'a> {
     fn deliver(&mut self) {
         let [shape, size, expiry_s] = [(); 3].map(|()| self.byte());
         let expires = match expiry_s {
-            0 => Moment::NEVER,
+            0 => MonotonicTime::NEVER,
             seconds => self.now.plus_seconds(u32::from(seconds)),
         };
         let qos = QOS[usize::from(shape & 3) % 3];
-        let traits = Traits {
+        let traits = MessageMeta {
             qos,
             retain: false,
             expires,
@@ -189,7 +189,7 @@ impl<'a> World<'a> {
         let topic = TOPICS[usize::from(shape >> 2 & 3)];
         let id = NonZeroU32::new(u32::from(shape >> 4 & 3));
         self.handle(Input::Delivery(Delivery {
-            message: &Passing::new(traits, topic, &[], &payload),
+            message: &MessageRef::new(traits, topic, &[], &payload),
             qos,
             retain: shape & 64 != 0,
             subscription_ids: id.as_slice(),
@@ -223,9 +223,9 @@ impl<'a> World<'a> {
             10 => self.connect(),
             _ => {
                 let ends_session = self.byte() & 1 != 0;
-                self.handle(Input::Disconnect(Farewell {
+                self.handle(Input::Disconnect(DisconnectReason {
                     ends_session,
-                    ..Farewell::new(ReasonCode::AdministrativeAction)
+                    ..DisconnectReason::new(ReasonCode::AdministrativeAction)
                 }));
             }
         }
@@ -242,7 +242,7 @@ fuzz_target!(|bytes: &[u8]| {
             topic_alias_maximum: 3,
             ..Limits::default()
         },
-        now: Moment::from_millis(0),
+        now: MonotonicTime::from_millis(0),
         session: None,
         wire: Wire {
             version: Version::V5,

@@ -20,7 +20,7 @@ use crate::runtime::lock;
 use crate::schedule::Plan;
 use crate::simulation::{self, TICK};
 use quorate_checkers::rng::Rng;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 
 /// How often the nodes are looked at from outside.
 const WATCH: Duration = Duration::from_millis(10);
@@ -42,7 +42,7 @@ pub struct Outcome {
 }
 
 /// Runs `plan` to its end or to the first broken promise.
-pub fn run(plan: &Plan, planted: Planted, keeps_story: bool) -> Outcome {
+pub fn run(plan: &Plan, planted: ActiveMutant, keeps_story: bool) -> Outcome {
     let world = Arc::new(World::new(plan.clone(), planted, keeps_story));
     let mut cluster = Cluster::new(world.clone());
     let recovery = cluster.run();

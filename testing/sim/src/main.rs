@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 use quorate_sim::cluster::Outcome;
 use quorate_sim::oracle::Violation;
 use quorate_sim::reach::Reach;
@@ -85,8 +85,8 @@ fn main() -> Result<ExitCode> {
         return Ok(mesh_report::tell_feed_lag(&arguments.feed_lag));
     }
     let planted = match &arguments.mutant {
-        Some(name) => Planted::named(name).map_err(anyhow::Error::msg)?,
-        None => Planted::NOTHING,
+        Some(name) => ActiveMutant::named(name).map_err(anyhow::Error::msg)?,
+        None => ActiveMutant::NOTHING,
     };
     if arguments.tier {
         return Ok(tier_report::run(&arguments, planted));
@@ -136,7 +136,7 @@ impl tracing_subscriber::fmt::time::FormatTime for SimulatedTime {
     }
 }
 
-fn tell_story(plan: &Plan, planted: Planted) -> ExitCode {
+fn tell_story(plan: &Plan, planted: ActiveMutant) -> ExitCode {
     let outcome = runner::run(plan, planted, true);
     print!("{plan}");
     outcome.story.iter().for_each(|line| println!("{line}"));
@@ -176,7 +176,7 @@ fn print_outcome(seed: u64, outcome: &Outcome) {
     }
 }
 
-fn tell_failure(seed: u64, outcome: &Outcome, violation: &Violation, planted: Planted) {
+fn tell_failure(seed: u64, outcome: &Outcome, violation: &Violation, planted: ActiveMutant) {
     println!("FAILED");
     print_outcome(seed, outcome);
     println!("the shortest story that fails:");

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 use quorate_sim::mesh::cluster::MeshOutcome;
 use quorate_sim::mesh::feed_lag;
 use quorate_sim::mesh::plan::MeshPlan;
@@ -25,7 +25,7 @@ struct Totals {
     reach: MeshReach,
 }
 
-pub(crate) fn run(arguments: &Arguments, planted: Planted) -> ExitCode {
+pub(crate) fn run(arguments: &Arguments, planted: ActiveMutant) -> ExitCode {
     let (first, last) = (*arguments.seeds.start(), *arguments.seeds.end());
     if first == last && arguments.verbose {
         let plan = MeshPlan::new(first);
@@ -56,7 +56,7 @@ pub(crate) fn tell_feed_lag(sizes: &[u64]) -> ExitCode {
          other core, busiest node"
     );
     for replicants in sizes {
-        let lag = match feed_lag::measure(*replicants, MEASURED_CHANGES, Planted::NOTHING) {
+        let lag = match feed_lag::measure(*replicants, MEASURED_CHANGES, ActiveMutant::NOTHING) {
             Ok(lag) => lag,
             Err(why) => {
                 println!("{replicants} replicants could not be measured: {why}");
@@ -76,7 +76,7 @@ pub(crate) fn tell_feed_lag(sizes: &[u64]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn tell_failure(seed: u64, outcome: &MeshOutcome, violation: &Violation, planted: Planted) {
+fn tell_failure(seed: u64, outcome: &MeshOutcome, violation: &Violation, planted: ActiveMutant) {
     println!("FAILED");
     print_outcome(seed, outcome);
     println!("the shortest story that fails:");

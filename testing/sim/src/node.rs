@@ -32,13 +32,13 @@ use crate::schedule::Plan;
 use crate::workload::{self, Client};
 use quorate_checkers::linearizable::claims::Life;
 use quorate_checkers::rng::Rng;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 
 /// What the nodes of one run share.
 #[derive(Debug)]
 pub struct World {
     pub plan: Plan,
-    pub planted: Planted,
+    pub planted: ActiveMutant,
     pub oracle: Mutex<Oracle>,
     pub weather: Arc<Weather>,
     /// Changes of membership for whoever leads.
@@ -56,7 +56,7 @@ pub enum Order {
 }
 
 impl World {
-    pub fn new(plan: Plan, planted: Planted, keeps_story: bool) -> Self {
+    pub fn new(plan: Plan, planted: ActiveMutant, keeps_story: bool) -> Self {
         Self {
             plan,
             planted,

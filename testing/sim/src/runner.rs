@@ -17,13 +17,13 @@ use crate::schedule::Plan;
 use crate::tier;
 use crate::tier::cluster::TierOutcome;
 use crate::tier::plan::TierPlan;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 
 /// Runs of other plans that the search for a shorter story may take.
 const MAX_SHORTENING_RUNS: usize = 60;
 
 /// Runs a plan; a panic anywhere in it is a broken promise like others.
-pub fn run(plan: &Plan, planted: Planted, keeps_story: bool) -> Outcome {
+pub fn run(plan: &Plan, planted: ActiveMutant, keeps_story: bool) -> Outcome {
     let run = || cluster::run(plan, planted, keeps_story);
     catching_panics(run).unwrap_or_else(|violation| Outcome {
         violation: Some(violation),
@@ -39,7 +39,7 @@ pub fn run_tier(plan: &TierPlan, keeps_story: bool) -> TierOutcome {
     })
 }
 
-pub fn run_mesh(plan: &MeshPlan, planted: Planted, keeps_story: bool) -> MeshOutcome {
+pub fn run_mesh(plan: &MeshPlan, planted: ActiveMutant, keeps_story: bool) -> MeshOutcome {
     let run = || mesh::cluster::run(plan, planted, keeps_story);
     catching_panics(run).unwrap_or_else(|violation| MeshOutcome {
         violation: Some(violation),
@@ -55,14 +55,14 @@ fn catching_panics<T>(run: impl FnOnce() -> T) -> Result<T, Violation> {
     })
 }
 
-pub fn run_seed(seed: u64, planted: Planted) -> Outcome {
+pub fn run_seed(seed: u64, planted: ActiveMutant) -> Outcome {
     run(&Plan::new(seed), planted, false)
 }
 
 /// Leaves out one fault after the other as long as the run still breaks the
 /// same promise, and returns the shortest plan found with its outcome, story
 /// included.
-pub fn shorten(plan: &Plan, invariant: &str, planted: Planted) -> (Plan, Outcome) {
+pub fn shorten(plan: &Plan, invariant: &str, planted: ActiveMutant) -> (Plan, Outcome) {
     let mut shortest = plan.clone();
     let mut runs = 0;
     let mut index = 0;
@@ -89,7 +89,11 @@ pub fn shorten_tier(plan: &TierPlan, invariant: &str) -> (TierPlan, TierOutcome)
     (shortest, outcome)
 }
 
-pub fn shorten_mesh(plan: &MeshPlan, invariant: &str, planted: Planted) -> (MeshPlan, MeshOutcome) {
+pub fn shorten_mesh(
+    plan: &MeshPlan,
+    invariant: &str,
+    planted: ActiveMutant,
+) -> (MeshPlan, MeshOutcome) {
     let breaks = |plan: &MeshPlan| is_of(run_mesh(plan, planted, false).violation, invariant);
     let shortest = shorten_by(plan, MeshPlan::without, breaks);
     let outcome = run_mesh(&shortest, planted, true);
@@ -123,7 +127,7 @@ fn shorten_by<P: Clone>(
 pub fn run_seeds(
     seeds: RangeInclusive<u64>,
     jobs: usize,
-    planted: Planted,
+    planted: ActiveMutant,
     report: impl FnMut(u64, Outcome) -> bool,
 ) {
     for_seeds(seeds, jobs, |seed| run_seed(seed, planted), report);
@@ -141,7 +145,7 @@ pub fn run_tier_seeds(
 pub fn run_mesh_seeds(
     seeds: RangeInclusive<u64>,
     jobs: usize,
-    planted: Planted,
+    planted: ActiveMutant,
     report: impl FnMut(u64, MeshOutcome) -> bool,
 ) {
     for_seeds(

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 use quorate_sim::oracle::Violation;
 use quorate_sim::runner;
 use quorate_sim::tier::cluster::TierOutcome;
@@ -21,7 +21,7 @@ struct Totals {
     reach: TierReach,
 }
 
-pub(crate) fn run(arguments: &Arguments, planted: Planted) -> ExitCode {
+pub(crate) fn run(arguments: &Arguments, planted: ActiveMutant) -> ExitCode {
     let (first, last) = (*arguments.seeds.start(), *arguments.seeds.end());
     let make = |seed| TierPlan {
         planted,

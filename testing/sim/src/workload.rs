@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quorate_core::{Core, ProposeError};
 use quorate_model::ids::{Epoch, NodeId, Revision};
-use quorate_model::retained::RetainedBound;
-use quorate_model::session::Entrance;
+use quorate_model::retained::RetainedQuota;
+use quorate_model::session::SessionGrant;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
@@ -190,7 +190,7 @@ impl Client {
             Reply::Done | Reply::Subscribed { .. } | Reply::Appended { .. } => Answer::Done,
             Reply::Claimed { epoch }
             | Reply::Inherited { epoch, .. }
-            | Reply::Entered(Entrance { epoch, .. }) => Answer::Claimed(epoch.revision().get()),
+            | Reply::Entered(SessionGrant { epoch, .. }) => Answer::Claimed(epoch.revision().get()),
             Reply::Rejected(Rejection::ClaimLost { current }) => {
                 Answer::Lost(current.map(|epoch| epoch.revision().get()))
             }
@@ -268,7 +268,7 @@ fn command(action: Action, life: Life, world: &World) -> Command {
         Action::Write(Object::Retained(number), Some(value)) => Command::Retain {
             topic: names::topic(number),
             message: names::message(value),
-            within: RetainedBound::NONE,
+            within: RetainedQuota::NONE,
         },
         Action::Write(Object::Retained(number), None) => Command::ClearRetained {
             topic: names::topic(number),

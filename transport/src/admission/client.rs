@@ -17,24 +17,24 @@ use quorate_model::ids::{ClusterId, NodeId, Timestamp};
 
 use super::stored_credentials::StoredCredentials;
 use super::wire::{
-    AdmissionAnswer, AdmissionRefusal, AdmissionRequest, Admitted, Application, KnownCores,
+    AdmissionRefusal, AdmissionRequest, AdmissionResponse, Admitted, JoinApplication, KnownCores,
     PeerHint, Proof,
 };
-use crate::admission::connection::{Visit, VisitError};
+use crate::admission::connection::{JoinConnection, JoinConnectionError};
 use crate::admission::cookie::{CookieKey, Prover};
 use crate::admission::token::{JoinToken, TokenError};
 use crate::config::TransportConfig;
 use crate::environment::Environment;
-use crate::pki::authority::{AuthorityError, NodeKey};
+use crate::pki::authority::{CaError, NodeKey};
 use crate::pki::credentials::Credentials;
 use crate::pki::identity::{PeerIdentity, Subject};
-use crate::pki::verifier::{Distrust, Trust};
+use crate::pki::verifier::{Trust, UntrustedReason};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One node that may answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct CoreTarget {
     /// For people.
     pub name: String,
     pub addresses: Vec<String>,
@@ -61,7 +61,7 @@ pub struct Applicant<'a> {
 
 /// What came of being let in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Admission {
+pub struct AdmissionGrant {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
     /// Cores have one.
@@ -72,15 +72,21 @@ pub struct Admission {
 
 /// Why a core did not let a node in.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AskError {
+pub enum AdmissionError {
     #[error("a token is needed, or a cookie in the configuration of both nodes")]
     NoProof,
     #[error("{0}")]
     Token(#[from] TokenError),
     #[error("{core} did not let this node in: {error}")]
-    Visit { core: String, error: VisitError },
+    Visit {
+        core: String,
+        error: JoinConnectionError,
+    },
     #[error("{core} was asked and has not answered: {error}")]
-    Unanswered { core: String, error: VisitError },
+    Unanswered {
+        core: String,
+        error: JoinConnectionError,
+    },
     #[error("{core} refused this node: {refusal}")]
     Refused {
         core: String,
@@ -95,11 +101,11 @@ pub enum AskError {
     #[error("{core} is a replicant; name a core")]
     TowardsReplicant { core: String },
     #[error("the certificate that {core} shows is none of an authority of transport.ca: {why}")]
-    OtherPki { core: String, why: Distrust },
+    OtherPki { core: String, why: UntrustedReason },
     #[error("{core} has a certificate of its operator's own authority, and this node has none")]
     NoPki { core: String },
     #[error("this node's own key is of no use: {0}")]
-    Key(#[from] AuthorityError),
+    Key(#[from] CaError),
 }
 
 /// All that may be asked, in the order in which they are: who was `named`, then the
@@ -108,20 +114,20 @@ pub fn places(
     named: &[String],
     cores: &[PeerHint],
     dial: &BTreeMap<NodeName, String>,
-) -> Vec<Place> {
+) -> Vec<CoreTarget> {
     let is_named = |core: &&PeerHint| {
         let mut addresses = core.addresses.iter();
         addresses.any(|address| named.contains(address))
     };
     let others = cores.iter().filter(|core| !is_named(core));
-    let others = others.map(|core| Place {
+    let others = others.map(|core| CoreTarget {
         name: core.name.to_string(),
         addresses: match dial.get(&core.name) {
             Some(address) => vec![address.clone()],
             None => core.addresses.clone(),
         },
     });
-    let named = named.iter().map(|address| Place {
+    let named = named.iter().map(|address| CoreTarget {
         name: address.clone(),
         addresses: vec![address.clone()],
     });
@@ -129,55 +135,55 @@ pub fn places(
 }
 
 /// A connection over which a core is asked, with what it is shown.
-pub struct Asking<'a> {
+pub struct AdmissionClient<'a> {
     applicant: Applicant<'a>,
     core: String,
-    visit: Visit,
-    application: Application,
+    visit: JoinConnection,
+    application: JoinApplication,
 }
 
-impl<'a> Asking<'a> {
+impl<'a> AdmissionClient<'a> {
     /// Dials, and shows nothing before it is known that a core is there.
     pub async fn begin(
         applicant: Applicant<'a>,
-        place: Place,
+        place: CoreTarget,
         socket: Arc<dyn AsyncUdpSocket>,
-    ) -> Result<Self, AskError> {
+    ) -> Result<Self, AdmissionError> {
         let core = place.name;
         // A node that asks itself would wait for its own join to end.
         let is_ours = |address: &String| applicant.candidate.addresses.contains(address);
         if place.addresses.iter().any(is_ours) {
-            return Err(AskError::Itself { core });
+            return Err(AdmissionError::Itself { core });
         }
         let trust = applicant
             .token
             .map_or(Trust::ProofLater, |token| Trust::Authority(token.authority));
-        let visit = Visit::begin(
+        let visit = JoinConnection::begin(
             applicant.environment,
             applicant.transport,
             socket,
             &place.addresses,
             trust,
         );
-        let visit = visit.await.map_err(|error| AskError::Visit {
+        let visit = visit.await.map_err(|error| AdmissionError::Visit {
             core: core.clone(),
             error,
         })?;
         let host = &visit.host().subject;
         if matches!(host, Subject::Node { node, .. } if applicant.own == Some(*node)) {
-            return Err(AskError::Itself { core });
+            return Err(AdmissionError::Itself { core });
         }
         if !visit.host().roles.is_core() {
-            return Err(AskError::TowardsReplicant { core });
+            return Err(AdmissionError::TowardsReplicant { core });
         }
         match applicant.pki {
             Some(own) => {
                 let checked = visit.check_host(own, applicant.now);
                 let core = core.clone();
-                checked.map_err(|why| AskError::OtherPki { core, why })?;
+                checked.map_err(|why| AdmissionError::OtherPki { core, why })?;
             }
             None if matches!(visit.host().subject, Subject::Name(_)) => {
-                return Err(AskError::NoPki { core });
+                return Err(AdmissionError::NoPki { core });
             }
             None => {}
         }
@@ -191,15 +197,15 @@ impl<'a> Asking<'a> {
     }
 
     /// Who else could be asked. Nobody is admitted by this.
-    pub async fn cores(&self) -> Result<KnownCores, AskError> {
+    pub async fn cores(&self) -> Result<KnownCores, AdmissionError> {
         let request = AdmissionRequest::Cores(self.application.clone());
         let answer = self.visit.ask(request.encode(), TIMEOUT).await;
-        let answer = answer.map_err(|error| AskError::Visit {
+        let answer = answer.map_err(|error| AdmissionError::Visit {
             core: self.core.clone(),
             error,
         })?;
-        match AdmissionAnswer::decode(&answer) {
-            Ok(AdmissionAnswer::Cores(known)) => {
+        match AdmissionResponse::decode(&answer) {
+            Ok(AdmissionResponse::Cores(known)) => {
                 self.check_cookie(&known)?;
                 if known.cores.is_empty() {
                     return Err(self.unusable("it knows of no core"));
@@ -217,21 +223,21 @@ impl<'a> Asking<'a> {
     }
 
     /// Asks to be let in. From here on the cluster may have done so.
-    pub async fn admit(&self) -> Result<Admission, AskError> {
+    pub async fn admit(&self) -> Result<AdmissionGrant, AdmissionError> {
         let request = AdmissionRequest::Admit(self.application.clone());
         let answer = self.visit.ask(request.encode(), TIMEOUT).await;
-        let answer = answer.map_err(|error| AskError::Unanswered {
+        let answer = answer.map_err(|error| AdmissionError::Unanswered {
             core: self.core.clone(),
             error,
         })?;
-        match AdmissionAnswer::decode(&answer) {
-            Ok(AdmissionAnswer::Admitted(admitted)) => self.accept(*admitted),
+        match AdmissionResponse::decode(&answer) {
+            Ok(AdmissionResponse::Admitted(admitted)) => self.accept(*admitted),
             other => Err(self.refused(other)),
         }
     }
 
     /// Where no token pinned the authority, whoever answers has to know the cookie.
-    fn check_cookie(&self, known: &KnownCores) -> Result<(), AskError> {
+    fn check_cookie(&self, known: &KnownCores) -> Result<(), AdmissionError> {
         let (Proof::Cookie { .. }, Some(cookie)) = (&self.application.proof, self.applicant.cookie)
         else {
             return Ok(());
@@ -241,17 +247,17 @@ impl<'a> Asking<'a> {
             Ok(())
         } else {
             let core = self.core.clone();
-            Err(AskError::NoCookieBack { core })
+            Err(AdmissionError::NoCookieBack { core })
         }
     }
 
     /// What this node is about to become has to hold before it gives up what it is.
-    fn accept(&self, admitted: Admitted) -> Result<Admission, AskError> {
+    fn accept(&self, admitted: Admitted) -> Result<AdmissionGrant, AdmissionError> {
         let is_core = self.applicant.candidate.roles.is_core();
         if is_core && admitted.election_slot.is_none() {
             return Err(self.unusable("a core needs an election slot and was given none"));
         }
-        let admission = Admission {
+        let admission = AdmissionGrant {
             cluster: admitted.cluster,
             cluster_name: admitted.cluster_name,
             election_slot: admitted.election_slot,
@@ -268,7 +274,7 @@ impl<'a> Asking<'a> {
         Ok(admission)
     }
 
-    fn check(&self, admission: &Admission) -> Result<(), String> {
+    fn check(&self, admission: &AdmissionGrant) -> Result<(), String> {
         if let Subject::Node { cluster, .. } = self.visit.host().subject
             && cluster != admission.cluster
         {
@@ -287,9 +293,9 @@ impl<'a> Asking<'a> {
         checked.map_err(|why| format!("the certificate that it gave is of no use: {why}"))
     }
 
-    fn refused<E: ToString>(&self, answer: Result<AdmissionAnswer, E>) -> AskError {
+    fn refused<E: ToString>(&self, answer: Result<AdmissionResponse, E>) -> AdmissionError {
         match answer {
-            Ok(AdmissionAnswer::Refused(refusal)) => AskError::Refused {
+            Ok(AdmissionResponse::Refused(refusal)) => AdmissionError::Refused {
                 core: self.core.clone(),
                 refusal,
             },
@@ -298,15 +304,18 @@ impl<'a> Asking<'a> {
         }
     }
 
-    fn unusable(&self, detail: impl ToString) -> AskError {
-        AskError::Unusable {
+    fn unusable(&self, detail: impl ToString) -> AdmissionError {
+        AdmissionError::Unusable {
             core: self.core.clone(),
             detail: detail.to_string(),
         }
     }
 }
 
-fn application(applicant: &Applicant<'_>, visit: &Visit) -> Result<Application, AskError> {
+fn application(
+    applicant: &Applicant<'_>,
+    visit: &JoinConnection,
+) -> Result<JoinApplication, AdmissionError> {
     let proof = match (applicant.token, applicant.cookie) {
         (Some(token), _) => Proof::Token {
             id: token.id,
@@ -315,10 +324,10 @@ fn application(applicant: &Applicant<'_>, visit: &Visit) -> Result<Application, 
         (None, Some(cookie)) => Proof::Cookie {
             tag: cookie.prove(Prover::Joiner, visit.binding()),
         },
-        (None, None) => return Err(AskError::NoProof),
+        (None, None) => return Err(AdmissionError::NoProof),
     };
     let key = NodeKey::restore(applicant.key.as_bytes())?;
-    Ok(Application {
+    Ok(JoinApplication {
         protocols: applicant.transport.protocols,
         candidate: applicant.candidate.clone(),
         possession: key.prove(visit.binding())?,
@@ -332,7 +341,7 @@ fn shown(own: &Credentials) -> Vec<Vec<u8>> {
     chain.map(|certificate| certificate.to_vec()).collect()
 }
 
-impl AskError {
+impl AdmissionError {
     pub fn is_passing(&self) -> bool {
         matches!(self, Self::Refused { refusal, .. } if refusal.is_passing())
     }
@@ -359,7 +368,7 @@ mod tests {
         let named = ["new:1".to_owned(), "i2:4370".to_owned()];
         let cores = [core(1), core(2), core(3)];
         let dial = BTreeMap::from([(core(3).name, "proxy:1".to_owned())]);
-        let place = |name: &str, addresses: &[&str]| Place {
+        let place = |name: &str, addresses: &[&str]| CoreTarget {
             name: name.to_owned(),
             addresses: addresses.iter().map(ToString::to_string).collect(),
         };

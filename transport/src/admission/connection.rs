@@ -7,18 +7,18 @@ use bytes::Bytes;
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig};
 use quorate_model::ids::Timestamp;
 
-use crate::admission::slots::{Attended, Place};
+use crate::admission::slots::{AdmissionSlot, TrackedService};
 use crate::admission::token::SessionBinding;
 use crate::config::TransportConfig;
-use crate::connection::Line;
+use crate::connection::ConnectionContext;
 use crate::connection::dial;
-use crate::connection::handshake::{self, GreetingError};
-use crate::connection::refusal_log::Refusals;
+use crate::connection::handshake::{self, HandshakeError};
+use crate::connection::refusal_log::RefusalLog;
 use crate::environment::Environment;
 use crate::pki::credentials::{Credentials, CredentialsError, stranger_config};
 use crate::pki::identity::PeerIdentity;
-use crate::pki::verifier::{Distrust, Trust};
-use crate::rpc::channel::Lane;
+use crate::pki::verifier::{Trust, UntrustedReason};
+use crate::rpc::channel::RpcChannel;
 use crate::rpc::frame::Preface;
 use crate::rpc::server::Host;
 use crate::rpc::service::{Caller, Serve, Service};
@@ -32,10 +32,10 @@ const BINDING_LABEL: &[u8] = b"EXPORTER-quorate-admission-v1";
 
 /// A joiner's connection to a member. Closed when dropped.
 #[derive(Debug)]
-pub struct Visit {
+pub struct JoinConnection {
     binding: SessionBinding,
     host: PeerIdentity,
-    lane: Lane,
+    lane: RpcChannel,
     quic: quinn::Connection,
     endpoint: Endpoint,
     /// The lane's tasks end with it.
@@ -44,7 +44,7 @@ pub struct Visit {
 
 /// Why there is no answer from a member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum VisitError {
+pub enum JoinConnectionError {
     #[error("nobody answered: {tried}")]
     NobodyAnswers { tried: String },
     /// Whoever answered is not of the cluster that the token was made for.
@@ -62,7 +62,7 @@ pub enum VisitError {
     Endpoint(String),
 }
 
-impl Visit {
+impl JoinConnection {
     /// Dials the addresses of one node; nothing secret is sent. Who answers
     /// has been checked as far as `trust` says.
     pub async fn begin(
@@ -71,7 +71,7 @@ impl Visit {
         socket: Arc<dyn AsyncUdpSocket>,
         addresses: &[String],
         trust: Trust,
-    ) -> Result<Self, VisitError> {
+    ) -> Result<Self, JoinConnectionError> {
         let mut endpoint_config = EndpointConfig::default();
         endpoint_config.rng_seed(environment.quic_seed);
         let endpoint = Endpoint::new_with_abstract_socket(
@@ -80,7 +80,7 @@ impl Visit {
             socket,
             Arc::clone(&environment.runtime),
         )
-        .map_err(|error| VisitError::Endpoint(error.to_string()))?;
+        .map_err(|error| JoinConnectionError::Endpoint(error.to_string()))?;
         let crypto = stranger_config(trust, Arc::clone(&environment.time))?;
         let mut client = quinn::ClientConfig::new(crypto);
         client.transport_config(config.quic_to_peers());
@@ -88,30 +88,30 @@ impl Visit {
             let connecting = endpoint.connect_with(client.clone(), address, dial::SERVER_NAME);
             async move {
                 let connecting =
-                    connecting.map_err(|error| GreetingError::Connection(error.to_string()))?;
+                    connecting.map_err(|error| HandshakeError::Connection(error.to_string()))?;
                 Ok(connecting.await?)
             }
         });
         let quic = dialed.await.map_err(|(tried, error)| match error {
-            Some(GreetingError::OtherAuthority) => VisitError::OtherAuthority { tried },
-            _ => VisitError::NobodyAnswers { tried },
+            Some(HandshakeError::OtherAuthority) => JoinConnectionError::OtherAuthority { tried },
+            _ => JoinConnectionError::NobodyAnswers { tried },
         })?;
-        let host =
-            handshake::identity(&quic).map_err(|error| VisitError::NoNode(error.to_string()))?;
-        let closed = |error: quinn::ConnectionError| VisitError::Closed(error.to_string());
+        let host = handshake::identity(&quic)
+            .map_err(|error| JoinConnectionError::NoNode(error.to_string()))?;
+        let closed = |error: quinn::ConnectionError| JoinConnectionError::Closed(error.to_string());
         let stream = quic.open_bi().await.map_err(closed)?;
         let tasks = TaskGroup::new(Arc::clone(&environment.runtime));
         let preface = Preface {
             service: Service::Admission,
         };
-        let line = Line {
+        let line = ConnectionContext {
             quic: quic.clone(),
             refusals: Arc::default(),
         };
         Ok(Self {
-            binding: binding(&quic).map_err(VisitError::Closed)?,
+            binding: binding(&quic).map_err(JoinConnectionError::Closed)?,
             host,
-            lane: Lane::open(&tasks, &line, preface, stream, MESSAGE_BYTES),
+            lane: RpcChannel::open(&tasks, &line, preface, stream, MESSAGE_BYTES),
             quic,
             endpoint,
             _tasks: tasks,
@@ -129,25 +129,31 @@ impl Visit {
     }
 
     /// Whether a member with these credentials would accept the visited node.
-    pub fn check_host(&self, ours: &Credentials, now: Timestamp) -> Result<(), Distrust> {
+    pub fn check_host(&self, ours: &Credentials, now: Timestamp) -> Result<(), UntrustedReason> {
         ours.check(&handshake::shown_chain(&self.quic), now)
     }
 
-    pub async fn ask(&self, request: Bytes, timeout: Duration) -> Result<Bytes, VisitError> {
+    pub async fn ask(
+        &self,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, JoinConnectionError> {
         let answer = tokio::time::timeout(timeout, self.lane.call(request)).await;
-        let answer = answer.map_err(|_| VisitError::Timeout {
+        let answer = answer.map_err(|_| JoinConnectionError::Timeout {
             seconds: timeout.as_secs(),
         })?;
         answer.map_err(|_| {
             let reason = self.quic.close_reason();
-            VisitError::Closed(reason.map_or_else(String::new, |reason| reason.to_string()))
+            JoinConnectionError::Closed(
+                reason.map_or_else(String::new, |reason| reason.to_string()),
+            )
         })
     }
 }
 
 /// For tests of the other side.
 #[doc(hidden)]
-impl Visit {
+impl JoinConnection {
     /// Opens a stream, writes what is no protocol of ours, and says how the
     /// connection ended.
     pub async fn misbehave(&self, bytes: Bytes) -> String {
@@ -160,7 +166,7 @@ impl Visit {
     }
 }
 
-impl Drop for Visit {
+impl Drop for JoinConnection {
     fn drop(&mut self) {
         self.endpoint.close(0_u32.into(), b"done");
     }
@@ -169,21 +175,21 @@ impl Drop for Visit {
 /// Serves a stranger for as long as it takes to be let in.
 pub(crate) async fn serve(
     quic: quinn::Connection,
-    place: Place,
+    place: AdmissionSlot,
     serve: Arc<dyn Serve>,
-    refusals: Arc<Refusals>,
+    refusals: Arc<RefusalLog>,
     tasks: TaskGroup,
 ) {
     let Ok(binding) = binding(&quic) else {
         return quic.close(0_u32.into(), b"no session binding");
     };
     let host = Host {
-        line: Line {
+        line: ConnectionContext {
             quic: quic.clone(),
             refusals,
         },
         caller: Caller::Stranger(binding),
-        serve: Arc::new(Attended {
+        serve: Arc::new(TrackedService {
             guest: Arc::clone(&place.guest),
             serve,
         }),

@@ -9,10 +9,10 @@ mod stored_credentials;
 pub(crate) mod token;
 mod wire;
 
-pub use client::{Admission, Applicant, AskError, Asking, Place, places};
-pub use probe::{MeetError, MeetingAnswer, MeetingRefusal, Question, Seeker};
+pub use client::{AdmissionClient, AdmissionError, AdmissionGrant, Applicant, CoreTarget, places};
+pub use probe::{ProbeError, ProbeRefusal, ProbeReply, ProbeRequest, Prober};
 pub use stored_credentials::StoredCredentials;
 pub use wire::{
-    AdmissionAnswer, AdmissionRefusal, AdmissionRequest, Admitted, Application, KnownCores,
+    AdmissionRefusal, AdmissionRequest, AdmissionResponse, Admitted, JoinApplication, KnownCores,
     PeerHint, Proof,
 };

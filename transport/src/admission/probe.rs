@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quinn::AsyncUdpSocket;
 use quorate_model::cluster::ClusterName;
-use quorate_model::cluster::probe::{Promise, Sighting};
+use quorate_model::cluster::probe::{BootstrapPromise, ProbeResponse};
 use quorate_model::ids::Timestamp;
 use quorate_model::protocol::frame::{self, Format, FrameError};
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::admission::connection::{Visit, VisitError};
+use crate::admission::connection::{JoinConnection, JoinConnectionError};
 use crate::admission::cookie::{CookieKey, Prover};
 use crate::admission::token::SessionBinding;
 use crate::config::TransportConfig;
@@ -20,7 +20,7 @@ use crate::connection::hello::{NoCommonProtocol, ProtocolRange};
 use crate::environment::Environment;
 use crate::pki::credentials::Credentials;
 use crate::pki::identity::Subject;
-use crate::pki::verifier::{Distrust, Trust};
+use crate::pki::verifier::{Trust, UntrustedReason};
 
 const QUESTION: Format = Format::new(*b"QMET", 1);
 const ANSWER: Format = Format::new(*b"QMTA", 1);
@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The question. It tells nothing that a stranger may not know.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Question {
+pub struct ProbeRequest {
     pub protocols: ProtocolRange,
     pub cluster_name: ClusterName,
     /// Shows that this side knows the cookie.
@@ -37,21 +37,21 @@ pub struct Question {
     /// With how many cores the asker forms a cluster.
     pub expects: Option<u16>,
     /// What the other side is to promise, if it can.
-    pub asked: Option<Promise>,
+    pub asked: Option<BootstrapPromise>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum MeetingAnswer {
+pub enum ProbeReply {
     Met {
-        sighting: Sighting,
+        sighting: ProbeResponse,
         /// Shows that the other side knows the cookie too.
         tag: Vec<u8>,
     },
-    Refused(MeetingRefusal),
+    Refused(ProbeRefusal),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
-pub enum MeetingRefusal {
+pub enum ProbeRefusal {
     #[error("it is of the cluster {name}, and cluster.name says otherwise here")]
     OtherCluster { name: ClusterName },
     #[error("it has another node.cookie, or none")]
@@ -60,7 +60,7 @@ pub enum MeetingRefusal {
     Protocol(#[from] NoCommonProtocol),
 }
 
-impl MeetingRefusal {
+impl ProbeRefusal {
     /// Which build is ours, the other side has seen the other way round.
     fn seen_from_here(self) -> Self {
         match self {
@@ -75,7 +75,7 @@ impl MeetingRefusal {
 
 /// What a node has that looks for others.
 #[derive(Clone, Copy)]
-pub struct Seeker<'a> {
+pub struct Prober<'a> {
     pub environment: &'a Environment,
     pub transport: &'a TransportConfig,
     pub cookie: &'a CookieKey,
@@ -88,52 +88,50 @@ pub struct Seeker<'a> {
 
 /// Why an address led to no core of this cluster, or of one to be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum MeetError {
+pub enum ProbeError {
     #[error("{0}")]
-    Visit(#[from] VisitError),
+    Visit(#[from] JoinConnectionError),
     #[error("it is a replicant")]
     Replicant,
     /// It may be that of a node that has another one, too.
     #[error("this is an address of IPv6, and transport.bind one of IPv4")]
     OtherFamily,
     #[error("{0}")]
-    Refused(MeetingRefusal),
+    Refused(ProbeRefusal),
     #[error("it does not know the cookie that it accepted")]
     NoCookieBack,
     #[error("its certificate is none of an authority of transport.ca: {0}")]
-    OtherPki(Distrust),
+    OtherPki(UntrustedReason),
     #[error("it has a certificate of its operator's own authority, and this node has none")]
     NoPki,
     #[error("it answered what cannot be used: {0}")]
     Unusable(String),
 }
 
-impl MeetError {
+impl ProbeError {
     /// Whether nobody is there who could be of this cluster, as far as it can be told.
     pub const fn is_foreign(&self) -> bool {
         matches!(
             self,
-            Self::Replicant
-                | Self::OtherFamily
-                | Self::Refused(MeetingRefusal::OtherCluster { .. })
+            Self::Replicant | Self::OtherFamily | Self::Refused(ProbeRefusal::OtherCluster { .. })
         )
     }
 }
 
-impl Seeker<'_> {
+impl Prober<'_> {
     /// Asks whoever is at this address what it is, and perhaps for a promise.
     pub async fn meet(
         &self,
         address: &str,
         socket: Arc<dyn AsyncUdpSocket>,
-        asked: Option<Promise>,
-    ) -> Result<Sighting, MeetError> {
+        asked: Option<BootstrapPromise>,
+    ) -> Result<ProbeResponse, ProbeError> {
         let addresses = [address.to_owned()];
         let is_v6 = address.parse().is_ok_and(|it: SocketAddr| it.is_ipv6());
         if is_v6 && socket.local_addr().is_ok_and(|own| own.is_ipv4()) {
-            return Err(MeetError::OtherFamily);
+            return Err(ProbeError::OtherFamily);
         }
-        let visit = Visit::begin(
+        let visit = JoinConnection::begin(
             self.environment,
             self.transport,
             socket,
@@ -142,18 +140,18 @@ impl Seeker<'_> {
         );
         let visit = visit.await?;
         if !visit.host().roles.is_core() {
-            return Err(MeetError::Replicant);
+            return Err(ProbeError::Replicant);
         }
         match self.pki {
             Some(own) => visit
                 .check_host(own, self.now)
-                .map_err(MeetError::OtherPki)?,
+                .map_err(ProbeError::OtherPki)?,
             None if matches!(visit.host().subject, Subject::Name(_)) => {
-                return Err(MeetError::NoPki);
+                return Err(ProbeError::NoPki);
             }
             None => {}
         }
-        let question = Question {
+        let question = ProbeRequest {
             protocols: self.transport.protocols,
             cluster_name: self.cluster_name.clone(),
             tag: self.cookie.prove(Prover::Joiner, visit.binding()),
@@ -161,23 +159,21 @@ impl Seeker<'_> {
             asked,
         };
         let answer = visit.ask(question.encode(), TIMEOUT).await?;
-        match MeetingAnswer::decode(&answer) {
-            Ok(MeetingAnswer::Met { sighting, tag }) => {
+        match ProbeReply::decode(&answer) {
+            Ok(ProbeReply::Met { sighting, tag }) => {
                 if self.cookie.is_proof(Prover::Member, visit.binding(), &tag) {
                     Ok(sighting)
                 } else {
-                    Err(MeetError::NoCookieBack)
+                    Err(ProbeError::NoCookieBack)
                 }
             }
-            Ok(MeetingAnswer::Refused(refusal)) => {
-                Err(MeetError::Refused(refusal.seen_from_here()))
-            }
-            Err(error) => Err(MeetError::Unusable(error.to_string())),
+            Ok(ProbeReply::Refused(refusal)) => Err(ProbeError::Refused(refusal.seen_from_here())),
+            Err(error) => Err(ProbeError::Unusable(error.to_string())),
         }
     }
 }
 
-impl Question {
+impl ProbeRequest {
     pub fn encode(&self) -> Bytes {
         Bytes::from(frame::seal(QUESTION, self))
     }
@@ -193,19 +189,19 @@ impl Question {
         cluster_name: &ClusterName,
         cookie: Option<&CookieKey>,
         session: &SessionBinding,
-    ) -> Result<Vec<u8>, MeetingRefusal> {
+    ) -> Result<Vec<u8>, ProbeRefusal> {
         protocols.check(self.protocols)?;
         if self.cluster_name != *cluster_name {
             let name = cluster_name.clone();
-            return Err(MeetingRefusal::OtherCluster { name });
+            return Err(ProbeRefusal::OtherCluster { name });
         }
         let cookie = cookie.filter(|it| it.is_proof(Prover::Joiner, session, &self.tag));
-        let cookie = cookie.ok_or(MeetingRefusal::WrongCookie)?;
+        let cookie = cookie.ok_or(ProbeRefusal::WrongCookie)?;
         Ok(cookie.prove(Prover::Member, session))
     }
 }
 
-impl MeetingAnswer {
+impl ProbeReply {
     pub fn encode(&self) -> Bytes {
         Bytes::from(frame::seal(ANSWER, self))
     }
@@ -215,7 +211,7 @@ impl MeetingAnswer {
     }
 }
 
-impl std::fmt::Debug for Question {
+impl std::fmt::Debug for ProbeRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Question")
             .field("cluster_name", &self.cluster_name)

@@ -17,12 +17,12 @@ const QUESTIONS: u32 = 4;
 
 /// The longest here first.
 #[derive(Debug, Default)]
-pub(crate) struct Guests {
-    present: Mutex<Vec<Arc<Guest>>>,
+pub(crate) struct AdmissionSlots {
+    present: Mutex<Vec<Arc<SlotOccupant>>>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Guest {
+pub(crate) struct SlotOccupant {
     quic: quinn::Connection,
     /// A request of it is being served.
     is_asking: AtomicBool,
@@ -31,24 +31,24 @@ pub(crate) struct Guest {
 
 /// A guest's place, free again when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
-    guests: Arc<Guests>,
-    pub(crate) guest: Arc<Guest>,
+pub(crate) struct AdmissionSlot {
+    guests: Arc<AdmissionSlots>,
+    pub(crate) guest: Arc<SlotOccupant>,
 }
 
 /// Serves one guest, and notes when it asks.
-pub(crate) struct Attended {
-    pub(crate) guest: Arc<Guest>,
+pub(crate) struct TrackedService {
+    pub(crate) guest: Arc<SlotOccupant>,
     pub(crate) serve: Arc<dyn Serve>,
 }
 
-impl Guests {
+impl AdmissionSlots {
     /// None when all places are taken by those who ask.
     pub(crate) fn receive(
         self: &Arc<Self>,
         quic: quinn::Connection,
         places: usize,
-    ) -> Option<Place> {
+    ) -> Option<AdmissionSlot> {
         let mut present = self.locked();
         if present.len() >= places {
             let silent = present
@@ -57,22 +57,22 @@ impl Guests {
             let silent = present.remove(silent);
             close(&silent.quic, CloseCode::Refused, "others want to be let in");
         }
-        let guest = Arc::new(Guest {
+        let guest = Arc::new(SlotOccupant {
             quic,
             is_asking: AtomicBool::new(false),
             asked: AtomicU32::new(0),
         });
         present.push(Arc::clone(&guest));
         let guests = Arc::clone(self);
-        Some(Place { guests, guest })
+        Some(AdmissionSlot { guests, guest })
     }
 
-    fn locked(&self) -> MutexGuard<'_, Vec<Arc<Guest>>> {
+    fn locked(&self) -> MutexGuard<'_, Vec<Arc<SlotOccupant>>> {
         self.present.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Serve for Attended {
+impl Serve for TrackedService {
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         let guest = Arc::clone(&self.guest);
         if guest.asked.fetch_add(1, Ordering::SeqCst) >= QUESTIONS {
@@ -91,7 +91,7 @@ impl Serve for Attended {
     }
 }
 
-impl Drop for Place {
+impl Drop for AdmissionSlot {
     fn drop(&mut self) {
         self.guests
             .locked()

@@ -15,7 +15,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::pki::verifier::AuthorityHash;
+use crate::pki::verifier::CaFingerprint;
 
 const PREFIX: &str = "qrt1-";
 const SEED_BYTES: usize = 32;
@@ -29,7 +29,7 @@ const PROOF_CONTEXT: &[u8] = b"quorate admission by token v1";
 pub struct JoinToken {
     pub id: TokenId,
     pub role: TokenRole,
-    pub authority: AuthorityHash,
+    pub authority: CaFingerprint,
     seed: [u8; SEED_BYTES],
 }
 
@@ -49,7 +49,7 @@ pub enum TokenError {
 }
 
 impl JoinToken {
-    pub fn make(role: TokenRole, authority: AuthorityHash) -> Result<Self, TokenError> {
+    pub fn make(role: TokenRole, authority: CaFingerprint) -> Result<Self, TokenError> {
         let random = SystemRandom::new();
         let (mut id, mut seed) = ([0; 8], [0; SEED_BYTES]);
         random.fill(&mut id).map_err(|_| TokenError::Random)?;
@@ -139,7 +139,7 @@ impl FromStr for JoinToken {
                 2 => TokenRole::Replicant,
                 _ => return Err(TokenError::Damaged),
             },
-            authority: AuthorityHash::new(authority),
+            authority: CaFingerprint::new(authority),
             seed,
         })
     }
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     fn token() -> JoinToken {
-        JoinToken::make(TokenRole::Core, AuthorityHash::new([7; 32])).unwrap()
+        JoinToken::make(TokenRole::Core, CaFingerprint::new([7; 32])).unwrap()
     }
 
     #[test]

@@ -21,13 +21,13 @@ const ANSWER: Format = Format::new(*b"QADM", 1);
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum AdmissionRequest {
     /// Who could be asked in this core's place?
-    Cores(Application),
+    Cores(JoinApplication),
     /// Let me in.
-    Admit(Application),
+    Admit(JoinApplication),
 }
 
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Application {
+pub struct JoinApplication {
     pub protocols: ProtocolRange,
     pub candidate: Candidate,
     /// Shows that the candidate has the private half of its key. Without it anybody
@@ -46,7 +46,7 @@ pub enum Proof {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum AdmissionAnswer {
+pub enum AdmissionResponse {
     Cores(KnownCores),
     Admitted(Box<Admitted>),
     Refused(AdmissionRefusal),
@@ -136,14 +136,14 @@ impl AdmissionRequest {
         frame::open(REQUEST, bytes)
     }
 
-    pub fn application(&self) -> &Application {
+    pub fn application(&self) -> &JoinApplication {
         match self {
             Self::Cores(application) | Self::Admit(application) => application,
         }
     }
 }
 
-impl AdmissionAnswer {
+impl AdmissionResponse {
     pub fn encode(&self) -> Bytes {
         Bytes::from(frame::seal(ANSWER, self))
     }
@@ -153,7 +153,7 @@ impl AdmissionAnswer {
     }
 }
 
-impl std::fmt::Debug for Application {
+impl std::fmt::Debug for JoinApplication {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Application")
             .field("candidate", &self.candidate)

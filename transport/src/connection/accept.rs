@@ -7,9 +7,9 @@ use quinn::{ConnectionError, Endpoint, Incoming, VarInt};
 use tokio::sync::Notify;
 
 use crate::admission::connection;
-use crate::admission::slots::Guests;
+use crate::admission::slots::AdmissionSlots;
 use crate::config::PEER_WINDOW_BYTES;
-use crate::connection::handshake::{self, GreetingError};
+use crate::connection::handshake::{self, HandshakeError};
 use crate::connection::{CloseCode, close};
 use crate::endpoint::Inner;
 use crate::rpc::service::KnownPeer;
@@ -19,9 +19,9 @@ const NAMELESS: &str = "it did not say in time who it is";
 
 /// Who is on the way in.
 #[derive(Debug, Default)]
-pub(crate) struct Callers {
+pub(crate) struct PendingPeers {
     handshakes: Arc<Handshakes>,
-    guests: Arc<Guests>,
+    guests: Arc<AdmissionSlots>,
 }
 
 /// Handshakes under way, the oldest first. Whoever stalls makes room for the next:
@@ -103,7 +103,7 @@ impl Inner {
         let address = incoming.remote_address();
         let accepted = tokio::time::timeout(self.config.timing.handshake, async {
             let quic = incoming.accept()?.await.map_err(|error| match error {
-                ConnectionError::TimedOut => GreetingError::Connection(String::from(NAMELESS)),
+                ConnectionError::TimedOut => HandshakeError::Connection(String::from(NAMELESS)),
                 other => other.into(),
             })?;
             if !handshake::is_peer(&quic) {
@@ -112,7 +112,7 @@ impl Inner {
             let hello = self.hello();
             let peer = handshake::answer(&quic, &hello, &self.directory).await?;
             self.check_life(&hello)?;
-            Ok::<_, GreetingError>(Accepted::Peer(peer, quic))
+            Ok::<_, HandshakeError>(Accepted::Peer(peer, quic))
         });
         match accepted.await {
             Ok(Ok(Accepted::Peer(peer, quic))) => {

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 
 use crate::config::TransportConfig;
-use crate::connection::handshake::GreetingError;
+use crate::connection::handshake::HandshakeError;
 use crate::environment::Environment;
 
 /// A name is needed and not looked at; who answers is checked by its certificate.
@@ -25,9 +25,9 @@ pub(crate) async fn race<T, F>(
     config: &TransportConfig,
     addresses: &[String],
     attempt: impl Fn(SocketAddr) -> F,
-) -> Result<T, (String, Option<GreetingError>)>
+) -> Result<T, (String, Option<HandshakeError>)>
 where
-    F: Future<Output = Result<T, GreetingError>>,
+    F: Future<Output = Result<T, HandshakeError>>,
 {
     let mut problems = Vec::new();
     let mut targets = Vec::new();
@@ -52,7 +52,7 @@ where
             async move {
                 tokio::time::sleep(STAGGER * number).await;
                 let dialed = tokio::time::timeout(limit, attempt(address)).await;
-                let silent = || GreetingError::Connection(String::from("it does not answer"));
+                let silent = || HandshakeError::Connection(String::from("it does not answer"));
                 (address, dialed.unwrap_or_else(|_| Err(silent())))
             }
         })
@@ -63,7 +63,7 @@ where
             Ok(connection) => return Ok(connection),
             Err(error) => {
                 problems.push(format!("{address}: {error}"));
-                if !matches!(error, GreetingError::Connection(_)) {
+                if !matches!(error, HandshakeError::Connection(_)) {
                     answered = Some(error);
                 }
             }

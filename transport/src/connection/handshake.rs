@@ -5,7 +5,7 @@ use quorate_model::ids::NodeId;
 use rustls::pki_types::CertificateDer;
 
 use crate::connection::directory::PeerDirectory;
-use crate::connection::hello::{Answer, Hello, MAX_HELLO_BYTES, Refusal};
+use crate::connection::hello::{Hello, HelloResponse, MAX_HELLO_BYTES, Refusal};
 use crate::connection::{CloseCode, close};
 use crate::pki::credentials::PEER_PROTOCOL;
 use crate::pki::identity::{IdentityError, PeerIdentity, Subject};
@@ -13,7 +13,7 @@ use crate::rpc::service::KnownPeer;
 
 /// Why no connection to a node came about.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum GreetingError {
+pub(crate) enum HandshakeError {
     /// This node refused the other.
     #[error("refused: {0}")]
     Refused(Refusal),
@@ -45,7 +45,7 @@ pub(crate) async fn greet(
     quic: &quinn::Connection,
     ours: &Hello,
     directory: &PeerDirectory,
-) -> Result<KnownPeer, GreetingError> {
+) -> Result<KnownPeer, HandshakeError> {
     let identity = identity(quic)?;
     let (mut send, mut receive) = quic.open_bi().await?;
     send.write_all(&ours.encode())
@@ -54,14 +54,14 @@ pub(crate) async fn greet(
     let _ = send.finish();
     let answer = receive.read_to_end(MAX_HELLO_BYTES).await;
     let answer = answer.map_err(|error| broken(quic, &error))?;
-    let theirs = match Answer::decode(&answer).map_err(GreetingError::Refused)? {
-        Answer::Welcome(theirs) => theirs,
-        Answer::Refused(refusal) => return Err(GreetingError::RefusedByPeer(refusal)),
+    let theirs = match HelloResponse::decode(&answer).map_err(HandshakeError::Refused)? {
+        HelloResponse::Welcome(theirs) => theirs,
+        HelloResponse::Refused(refusal) => return Err(HandshakeError::RefusedByPeer(refusal)),
     };
     let checked = ours
         .check(&theirs, &identity)
         .and_then(|()| directory.admit(&theirs));
-    checked.map_err(GreetingError::Refused)?;
+    checked.map_err(HandshakeError::Refused)?;
     Ok(known(theirs))
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn answer(
     quic: &quinn::Connection,
     ours: &Hello,
     directory: &PeerDirectory,
-) -> Result<KnownPeer, GreetingError> {
+) -> Result<KnownPeer, HandshakeError> {
     let identity = identity(quic)?;
     let (mut send, mut receive) = quic.accept_bi().await?;
     let hello = receive.read_to_end(MAX_HELLO_BYTES).await;
@@ -81,8 +81,8 @@ pub(crate) async fn answer(
         Ok(theirs)
     });
     let answer = match &checked {
-        Ok(_) => Answer::Welcome(ours.clone()),
-        Err(refusal) => Answer::Refused(refusal.clone()),
+        Ok(_) => HelloResponse::Welcome(ours.clone()),
+        Err(refusal) => HelloResponse::Refused(refusal.clone()),
     };
     send.write_all(&answer.encode())
         .await
@@ -94,7 +94,7 @@ pub(crate) async fn answer(
             // The dialer closes when it has read why.
             let _ = send.stopped().await;
             close(quic, CloseCode::Refused, "refused");
-            Err(GreetingError::Refused(refusal))
+            Err(HandshakeError::Refused(refusal))
         }
     }
 }
@@ -109,10 +109,10 @@ fn known(hello: Hello) -> KnownPeer {
 }
 
 /// What the other side's certificate says, if it showed one.
-pub(crate) fn identity(quic: &quinn::Connection) -> Result<PeerIdentity, GreetingError> {
+pub(crate) fn identity(quic: &quinn::Connection) -> Result<PeerIdentity, HandshakeError> {
     match shown_chain(quic).first() {
         Some(certificate) => Ok(PeerIdentity::of(certificate)?),
-        None => Err(GreetingError::Connection(String::from(
+        None => Err(HandshakeError::Connection(String::from(
             "it showed no certificate",
         ))),
     }
@@ -146,14 +146,14 @@ pub(crate) fn is_peer(quic: &quinn::Connection) -> bool {
     data.and_then(|data| data.protocol).as_deref() == Some(PEER_PROTOCOL)
 }
 
-fn broken(quic: &quinn::Connection, error: &dyn std::error::Error) -> GreetingError {
+fn broken(quic: &quinn::Connection, error: &dyn std::error::Error) -> HandshakeError {
     match quic.close_reason() {
         Some(reason) => reason.into(),
-        None => GreetingError::Connection(error.to_string()),
+        None => HandshakeError::Connection(error.to_string()),
     }
 }
 
-impl From<ConnectionError> for GreetingError {
+impl From<ConnectionError> for HandshakeError {
     fn from(error: ConnectionError) -> Self {
         match &error {
             // This side found fault with the other's certificate.

@@ -57,7 +57,7 @@ pub struct Hello {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum HelloResponse {
     Welcome(Hello),
     Refused(Refusal),
 }
@@ -148,7 +148,7 @@ impl Hello {
     }
 }
 
-impl Answer {
+impl HelloResponse {
     pub(crate) fn encode(&self) -> Vec<u8> {
         frame::seal(ANSWER, self)
     }
@@ -246,8 +246,8 @@ mod tests {
             ..hello.clone()
         };
         assert!(Hello::decode(&chatty.encode()).is_err());
-        let refused = Answer::Refused(Refusal::Itself);
-        assert_eq!(Answer::decode(&refused.encode()), Ok(refused));
-        assert!(Answer::decode(&hello.encode()).is_err());
+        let refused = HelloResponse::Refused(Refusal::Itself);
+        assert_eq!(HelloResponse::decode(&refused.encode()), Ok(refused));
+        assert!(HelloResponse::decode(&hello.encode()).is_err());
     }
 }

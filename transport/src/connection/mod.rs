@@ -21,12 +21,12 @@ use quinn::VarInt;
 use tokio::time::Instant;
 
 use crate::config::TransportLimits;
-use crate::connection::refusal_log::Refusals;
-use crate::rpc::channel::{Lane, SMALL_BYTES};
+use crate::connection::refusal_log::RefusalLog;
+use crate::rpc::channel::{RpcChannel, SMALL_BYTES};
 use crate::rpc::frame::{FrameError, Preface};
 use crate::rpc::link::LinkError;
 use crate::rpc::service::{KnownPeer, Service};
-use crate::stream::one_way::FlowSender;
+use crate::stream::one_way::OneWaySender;
 use crate::tasks::TaskGroup;
 
 /// Why a connection is closed; the number is on the wire.
@@ -42,19 +42,19 @@ pub(crate) enum CloseCode {
 
 /// A connection as its streams know it.
 #[derive(Debug, Clone)]
-pub(crate) struct Line {
+pub(crate) struct ConnectionContext {
     pub(crate) quic: quinn::Connection,
-    pub(crate) refusals: Arc<Refusals>,
+    pub(crate) refusals: Arc<RefusalLog>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) peer: KnownPeer,
-    line: Line,
+    line: ConnectionContext,
     tasks: TaskGroup,
     message_limit: usize,
     flow_limit: usize,
-    lanes: Mutex<BTreeMap<Service, Arc<Lane>>>,
+    lanes: Mutex<BTreeMap<Service, Arc<RpcChannel>>>,
     heard: Mutex<Heard>,
 }
 
@@ -65,7 +65,7 @@ struct Heard {
     at: Instant,
 }
 
-impl Line {
+impl ConnectionContext {
     /// The other side broke the protocol.
     pub(crate) fn end_broken(&self, error: &FrameError) {
         let detail = format!("it broke the protocol: {error}");
@@ -78,7 +78,7 @@ impl Line {
 impl Connection {
     pub(crate) fn new(
         peer: KnownPeer,
-        line: Line,
+        line: ConnectionContext,
         tasks: TaskGroup,
         limits: &TransportLimits,
     ) -> Self {
@@ -142,7 +142,7 @@ impl Connection {
         })
     }
 
-    async fn lane(&self, service: Service) -> Result<Arc<Lane>, quinn::ConnectionError> {
+    async fn lane(&self, service: Service) -> Result<Arc<RpcChannel>, quinn::ConnectionError> {
         if let Some(lane) = self.kept(service) {
             return Ok(lane);
         }
@@ -156,7 +156,7 @@ impl Connection {
         Ok(opened)
     }
 
-    fn kept(&self, service: Service) -> Option<Arc<Lane>> {
+    fn kept(&self, service: Service) -> Option<Arc<RpcChannel>> {
         let lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
         lanes
             .get(&service)
@@ -164,9 +164,9 @@ impl Connection {
             .cloned()
     }
 
-    pub(crate) async fn open_flow(&self, service: Service) -> Result<FlowSender, LinkError> {
+    pub(crate) async fn open_flow(&self, service: Service) -> Result<OneWaySender, LinkError> {
         let preface = Preface { service };
-        FlowSender::open(
+        OneWaySender::open(
             self.peer.node,
             self.line.quic.clone(),
             preface,
@@ -175,9 +175,9 @@ impl Connection {
         .await
     }
 
-    async fn open(&self, service: Service) -> Result<Lane, quinn::ConnectionError> {
+    async fn open(&self, service: Service) -> Result<RpcChannel, quinn::ConnectionError> {
         let stream = self.line.quic.open_bi().await?;
-        Ok(Lane::open(
+        Ok(RpcChannel::open(
             &self.tasks,
             &self.line,
             Preface { service },

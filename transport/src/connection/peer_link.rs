@@ -20,7 +20,7 @@ use crate::connection::{CloseCode, Connection};
 use crate::endpoint::Inner;
 use crate::rpc::link::LinkError;
 use crate::rpc::service::Service;
-use crate::stream::one_way::FlowSender;
+use crate::stream::one_way::OneWaySender;
 
 /// Dialing goes on for so long after the last call.
 const WANTED: Duration = Duration::from_secs(10);
@@ -113,7 +113,7 @@ impl PeerLink {
         transport: &Arc<Inner>,
         service: Service,
         timeout: Duration,
-    ) -> Result<FlowSender, LinkError> {
+    ) -> Result<OneWaySender, LinkError> {
         let deadline = Instant::now() + timeout;
         let connection = self.connect_until(deadline, transport).await?;
         let opening = timeout_at(deadline, connection.open_flow(service));

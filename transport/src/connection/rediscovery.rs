@@ -8,7 +8,7 @@ use futures::{StreamExt, stream};
 use quinn::AsyncUdpSocket;
 use quorate_model::ids::ClusterId;
 
-use crate::admission::connection::Visit;
+use crate::admission::connection::JoinConnection;
 use crate::config::TransportConfig;
 use crate::connection::directory::PeerDirectory;
 use crate::environment::Environment;
@@ -32,7 +32,7 @@ pub async fn find_members(
         async move {
             let addresses = [place.clone()];
             let trust = Trust::ProofLater;
-            let visit = Visit::begin(environment, config, socket.ok()?, &addresses, trust);
+            let visit = JoinConnection::begin(environment, config, socket.ok()?, &addresses, trust);
             let host = visit.await.ok()?.host().clone();
             Some((place, host.subject))
         }

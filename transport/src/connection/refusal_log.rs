@@ -19,7 +19,7 @@ const LINES_PER: Duration = Duration::from_secs(60);
 /// Connections and requests of other nodes that were refused. Who tries is worth a line once
 /// per reason, a warning if it goes on, and all of them together only so many a minute.
 #[derive(Debug, Default)]
-pub struct Refusals {
+pub struct RefusalLog {
     count: AtomicU64,
     state: Mutex<State>,
 }
@@ -47,7 +47,7 @@ enum Tone {
     Warning,
 }
 
-impl Refusals {
+impl RefusalLog {
     /// How many there were.
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
@@ -146,7 +146,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_persists_is_warned_of_once() {
-        let refusals = Refusals::default();
+        let refusals = RefusalLog::default();
         assert_eq!(refusals.note(ADDRESS, "a").0, Tone::Info);
         assert_eq!(refusals.note(ADDRESS, "a").0, Tone::Silent);
         assert_eq!(refusals.note(ADDRESS, "b").0, Tone::Info);
@@ -159,7 +159,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_of_reasons_fills_neither_log_nor_memory() {
-        let refusals = Refusals::default();
+        let refusals = RefusalLog::default();
         let said = |from: u32| {
             let tones = (from..from + 10_000).map(|it| refusals.note(ADDRESS, &it.to_string()).0);
             tones.filter(|tone| *tone != Tone::Silent).count()

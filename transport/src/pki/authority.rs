@@ -31,7 +31,7 @@ pub const CLOCK_SKEW: Duration = Duration::hours(24);
 const PROOF_CONTEXT: &[u8] = b"quorate admission by key v1";
 
 /// A certificate authority with its private key.
-pub struct Authority {
+pub struct CertificateAuthority {
     cluster: ClusterId,
     serial: u32,
     certificate: CertificateDer<'static>,
@@ -46,7 +46,7 @@ pub struct NodeKey(KeyPair);
 pub struct NodePublicKey([u8; NODE_KEY_BYTES]);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AuthorityError {
+pub enum CaError {
     #[error("the key cannot be used: {0}")]
     Key(String),
     #[error("the certificate was not made: {0}")]
@@ -55,8 +55,8 @@ pub enum AuthorityError {
     Random,
 }
 
-impl Authority {
-    pub fn make(cluster: ClusterId, serial: u32, now: Timestamp) -> Result<Self, AuthorityError> {
+impl CertificateAuthority {
+    pub fn make(cluster: ClusterId, serial: u32, now: Timestamp) -> Result<Self, CaError> {
         let key = new_key()?;
         let certificate = authority_params(cluster, serial, now)?
             .self_signed(&key)
@@ -69,13 +69,13 @@ impl Authority {
         })
     }
 
-    /// What [`Authority::certificate`] and [`Authority::key_bytes`] gave before.
+    /// What [`CertificateAuthority::certificate`] and [`CertificateAuthority::key_bytes`] gave before.
     pub fn restore(
         cluster: ClusterId,
         serial: u32,
         certificate: Vec<u8>,
         key: &[u8],
-    ) -> Result<Self, AuthorityError> {
+    ) -> Result<Self, CaError> {
         Ok(Self {
             cluster,
             serial,
@@ -103,7 +103,7 @@ impl Authority {
         identity: &PeerIdentity,
         key: &NodePublicKey,
         now: Timestamp,
-    ) -> Result<CertificateDer<'static>, AuthorityError> {
+    ) -> Result<CertificateDer<'static>, CaError> {
         // Name and key identifier of the issuer follow from these; the times
         // do not enter the certificates that it signs.
         let params = authority_params(self.cluster, self.serial, now)?;
@@ -116,11 +116,11 @@ impl Authority {
 }
 
 impl NodeKey {
-    pub fn generate() -> Result<Self, AuthorityError> {
+    pub fn generate() -> Result<Self, CaError> {
         new_key().map(Self)
     }
 
-    pub fn restore(pkcs8: &[u8]) -> Result<Self, AuthorityError> {
+    pub fn restore(pkcs8: &[u8]) -> Result<Self, CaError> {
         key_from(pkcs8).map(Self)
     }
 
@@ -131,9 +131,9 @@ impl NodeKey {
     }
 
     /// Shows in this session that this node has the private key.
-    pub fn prove(&self, session: &SessionBinding) -> Result<Vec<u8>, AuthorityError> {
+    pub fn prove(&self, session: &SessionBinding) -> Result<Vec<u8>, CaError> {
         let signed = self.0.sign(&signed_text(session));
-        signed.map_err(|error| AuthorityError::Key(error.to_string()))
+        signed.map_err(|error| CaError::Key(error.to_string()))
     }
 
     /// The private key in PKCS #8 form.
@@ -175,20 +175,20 @@ impl PublicKeyData for NodePublicKey {
 
 /// Ed25519 throughout: signatures have one length, so packets do, and a
 /// simulated run sends the same sizes each time.
-fn new_key() -> Result<KeyPair, AuthorityError> {
-    KeyPair::generate_for(&PKCS_ED25519).map_err(|error| AuthorityError::Key(error.to_string()))
+fn new_key() -> Result<KeyPair, CaError> {
+    KeyPair::generate_for(&PKCS_ED25519).map_err(|error| CaError::Key(error.to_string()))
 }
 
-fn key_from(pkcs8: &[u8]) -> Result<KeyPair, AuthorityError> {
+fn key_from(pkcs8: &[u8]) -> Result<KeyPair, CaError> {
     KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)
-        .map_err(|error| AuthorityError::Key(error.to_string()))
+        .map_err(|error| CaError::Key(error.to_string()))
 }
 
 fn authority_params(
     cluster: ClusterId,
     serial: u32,
     now: Timestamp,
-) -> Result<CertificateParams, AuthorityError> {
+) -> Result<CertificateParams, CaError> {
     let mut params = CertificateParams::default();
     let mut name = DistinguishedName::new();
     name.push(
@@ -203,10 +203,7 @@ fn authority_params(
     Ok(params)
 }
 
-fn node_params(
-    identity: &PeerIdentity,
-    now: Timestamp,
-) -> Result<CertificateParams, AuthorityError> {
+fn node_params(identity: &PeerIdentity, now: Timestamp) -> Result<CertificateParams, CaError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     let uri = Ia5String::try_from(identity.to_string()).map_err(certificate_error)?;
@@ -226,7 +223,7 @@ fn set_validity(
     params: &mut CertificateParams,
     now: Timestamp,
     lifetime: Duration,
-) -> Result<(), AuthorityError> {
+) -> Result<(), CaError> {
     let seconds = i64::try_from(now.get() / 1000).unwrap_or(i64::MAX);
     let now = OffsetDateTime::from_unix_timestamp(seconds).map_err(certificate_error)?;
     params.not_before = now.checked_sub(CLOCK_SKEW).unwrap_or(now);
@@ -237,20 +234,20 @@ fn set_validity(
 }
 
 /// Random, positive and of one length.
-fn serial_number() -> Result<SerialNumber, AuthorityError> {
+fn serial_number() -> Result<SerialNumber, CaError> {
     let mut bytes = [0; 16];
     SystemRandom::new()
         .fill(&mut bytes)
-        .map_err(|_| AuthorityError::Random)?;
+        .map_err(|_| CaError::Random)?;
     bytes[0] = (bytes[0] & 0x3f) | 0x40;
     Ok(SerialNumber::from(bytes.to_vec()))
 }
 
-fn certificate_error(error: impl fmt::Display) -> AuthorityError {
-    AuthorityError::Certificate(error.to_string())
+fn certificate_error(error: impl fmt::Display) -> CaError {
+    CaError::Certificate(error.to_string())
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authority")
             .field("cluster", &self.cluster)

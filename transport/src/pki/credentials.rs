@@ -17,7 +17,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::pki::identity::{IdentityError, PeerIdentity};
-use crate::pki::verifier::{ChainVerifier, Distrust, Trust, check_chain};
+use crate::pki::verifier::{ChainVerifier, Trust, UntrustedReason, check_chain};
 
 /// Both sides show a certificate.
 pub(crate) const PEER_PROTOCOL: &[u8] = b"quorate-peer/1";
@@ -78,14 +78,18 @@ impl Credentials {
     }
 
     /// Whether a node with the same authorities would accept this one now.
-    pub fn check_own(&self, now: Timestamp) -> Result<(), Distrust> {
+    pub fn check_own(&self, now: Timestamp) -> Result<(), UntrustedReason> {
         self.check(&self.certificates, now)
     }
 
     /// Whether this node would accept another one that shows this chain.
-    pub fn check(&self, chain: &[CertificateDer<'_>], now: Timestamp) -> Result<(), Distrust> {
+    pub fn check(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: Timestamp,
+    ) -> Result<(), UntrustedReason> {
         let roots = self.roots();
-        let roots = roots.map_err(|error| Distrust::Other(error.to_string()))?;
+        let roots = roots.map_err(|error| UntrustedReason::Other(error.to_string()))?;
         let now = UnixTime::since_unix_epoch(Duration::from_millis(now.get()));
         check_chain(chain, roots, now)
     }
@@ -204,7 +208,7 @@ mod tests {
     use rustls::pki_types::PrivatePkcs8KeyDer;
 
     use super::*;
-    use crate::pki::authority::{Authority, NodeKey};
+    use crate::pki::authority::{CertificateAuthority, NodeKey};
     use crate::pki::identity::Subject;
 
     #[test]
@@ -212,7 +216,7 @@ mod tests {
         let (cluster, node) = (ClusterId::new(1), NodeId::new(2));
         let made = Timestamp::new(1_700_000_000_000);
         let after = |time: Duration| Timestamp::new(made.get() + time.as_millis() as u64);
-        let make = || Authority::make(cluster, 1, made).unwrap();
+        let make = || CertificateAuthority::make(cluster, 1, made).unwrap();
         let (authority, other) = (make(), make());
         let identity = PeerIdentity {
             roles: Roles::Core,
@@ -220,7 +224,7 @@ mod tests {
         };
         let key = NodeKey::generate().unwrap();
         let certificate = authority.issue(&identity, &key.public(), made).unwrap();
-        let check = |trusted: &Authority, now| {
+        let check = |trusted: &CertificateAuthority, now| {
             let private = PrivatePkcs8KeyDer::from(key.bytes().to_vec());
             let trusted = vec![trusted.certificate().clone()];
             let chain = vec![certificate.clone()];
@@ -228,10 +232,10 @@ mod tests {
             credentials.unwrap().check_own(now)
         };
         assert_eq!(check(&authority, made), Ok(()));
-        assert_eq!(check(&other, made), Err(Distrust::OtherAuthority));
+        assert_eq!(check(&other, made), Err(UntrustedReason::OtherAuthority));
         let expired = after(Duration::from_secs(91 * 24 * 3600));
-        assert_eq!(check(&authority, expired), Err(Distrust::Expired));
+        assert_eq!(check(&authority, expired), Err(UntrustedReason::Expired));
         let early = Timestamp::new(0);
-        assert_eq!(check(&authority, early), Err(Distrust::NotYetValid));
+        assert_eq!(check(&authority, early), Err(UntrustedReason::NotYetValid));
     }
 }

@@ -21,18 +21,18 @@ use rustls::{
 
 /// SHA-256 over an authority's certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct AuthorityHash([u8; 32]);
+pub struct CaFingerprint([u8; 32]);
 
 /// How a stranger knows whom it is talking to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
     /// The chain must end in this authority; a token names it.
-    Authority(AuthorityHash),
+    Authority(CaFingerprint),
     /// Whoever it is will have to prove that it knows the shared secret.
     ProofLater,
 }
 
-impl AuthorityHash {
+impl CaFingerprint {
     pub fn of(certificate: &CertificateDer<'_>) -> Self {
         let mut hash = [0; 32];
         hash.copy_from_slice(digest::digest(&digest::SHA256, certificate).as_ref());
@@ -48,7 +48,7 @@ impl AuthorityHash {
     }
 }
 
-impl fmt::Debug for AuthorityHash {
+impl fmt::Debug for CaFingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "AuthorityHash({:02x?}…)", &self.0[..4])
     }
@@ -56,7 +56,7 @@ impl fmt::Debug for AuthorityHash {
 
 /// Why a node's certificate is of no use to others.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Distrust {
+pub enum UntrustedReason {
     #[error("no authority that is trusted has signed it")]
     OtherAuthority,
     #[error("it has expired")]
@@ -75,7 +75,7 @@ pub(crate) fn check_chain(
     chain: &[CertificateDer<'_>],
     roots: RootCertStore,
     now: UnixTime,
-) -> Result<(), Distrust> {
+) -> Result<(), UntrustedReason> {
     let Some((own, intermediates)) = chain.split_first() else {
         return Err(Error::NoCertificatesPresented.into());
     };
@@ -85,12 +85,12 @@ pub(crate) fn check_chain(
     verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, algorithms)?;
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
-        .map_err(|error| Distrust::Other(error.to_string()))?
+        .map_err(|error| UntrustedReason::Other(error.to_string()))?
         .verify_client_cert(own, intermediates, now)?;
     Ok(())
 }
 
-impl From<Error> for Distrust {
+impl From<Error> for UntrustedReason {
     fn from(error: Error) -> Self {
         use CertificateError as Why;
         match error {
@@ -143,7 +143,7 @@ impl Trust {
     fn root_in(self, chain: &[CertificateDer<'_>]) -> Result<RootCertStore, Error> {
         let mut roots = RootCertStore::empty();
         let authority = chain.iter().find(|certificate| match self {
-            Self::Authority(hash) => AuthorityHash::of(certificate) == hash,
+            Self::Authority(hash) => CaFingerprint::of(certificate) == hash,
             Self::ProofLater => true,
         });
         let authority = authority.ok_or(CertificateError::UnknownIssuer)?;

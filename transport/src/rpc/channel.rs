@@ -21,7 +21,7 @@ use futures::stream::FuturesUnordered;
 use quinn::{RecvStream, SendStream, VarInt};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::connection::Line;
+use crate::connection::ConnectionContext;
 use crate::rpc::frame::{
     Frame, FrameError, FrameKind, FrameReader, PREFACE_BYTES, Preface, gather,
 };
@@ -41,7 +41,7 @@ const SERVED_TO_A_STRANGER: usize = 1;
 
 /// The calling end of a lane.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct RpcChannel {
     queue: mpsc::Sender<Frame>,
     waiting: Arc<Waiting>,
     /// Dropping this resets the stream, which discards a partly sent request.
@@ -58,7 +58,7 @@ struct Waiting {
 
 /// The stream is gone; whether a request was served is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LaneClosed;
+pub(crate) struct ChannelClosed;
 
 /// A call in flight. Cancels the call if dropped before the response has arrived.
 struct Pending<'a> {
@@ -67,11 +67,11 @@ struct Pending<'a> {
     cancel_slot: Option<mpsc::Permit<'a, Frame>>,
 }
 
-impl Lane {
+impl RpcChannel {
     /// Takes over a fresh stream; its tasks end with it.
     pub(crate) fn open(
         tasks: &TaskGroup,
-        line: &Line,
+        line: &ConnectionContext,
         preface: Preface,
         (mut send, receive): (SendStream, RecvStream),
         limit: usize,
@@ -105,9 +105,13 @@ impl Lane {
         }
     }
 
-    pub(crate) async fn call(&self, request: Bytes) -> Result<Bytes, LaneClosed> {
-        let mut slots = self.queue.reserve_many(2).await.map_err(|_| LaneClosed)?;
-        let request_slot = slots.next().ok_or(LaneClosed)?;
+    pub(crate) async fn call(&self, request: Bytes) -> Result<Bytes, ChannelClosed> {
+        let mut slots = self
+            .queue
+            .reserve_many(2)
+            .await
+            .map_err(|_| ChannelClosed)?;
+        let request_slot = slots.next().ok_or(ChannelClosed)?;
         let (sender, answer) = oneshot::channel();
         let call = self.waiting.next.fetch_add(1, Ordering::Relaxed);
         self.waiting.lock().insert(call, sender);
@@ -119,7 +123,7 @@ impl Lane {
         // After the insertion: whoever closes the lane sees the call, or the
         // call sees that it is closed.
         if self.waiting.is_closed.load(Ordering::SeqCst) {
-            return Err(LaneClosed);
+            return Err(ChannelClosed);
         }
         let frame = Frame {
             kind: FrameKind::Request,
@@ -127,7 +131,7 @@ impl Lane {
             body: request,
         };
         request_slot.send(frame);
-        answer.await.map_err(|_| LaneClosed)
+        answer.await.map_err(|_| ChannelClosed)
     }
 
     pub(crate) fn is_closed(&self) -> bool {

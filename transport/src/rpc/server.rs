@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use quinn::{RecvStream, SendStream};
 
-use crate::connection::{CloseCode, Line, close};
+use crate::connection::{CloseCode, ConnectionContext, close};
 use crate::rpc::channel::{read_preface, serve_stream};
 use crate::rpc::frame::Preface;
 use crate::rpc::service::{Caller, Serve, Service};
-use crate::stream::one_way::FlowReceiver;
+use crate::stream::one_way::OneWayReceiver;
 use crate::tasks::TaskGroup;
 
 /// A stream that says nothing for so long is none.
@@ -17,7 +17,7 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(crate) struct Host {
-    pub(crate) line: Line,
+    pub(crate) line: ConnectionContext,
     pub(crate) caller: Caller,
     pub(crate) serve: Arc<dyn Serve>,
     /// The largest message.
@@ -68,7 +68,7 @@ impl Host {
         // A stranger has no streams of this kind.
         if let Caller::Node(peer) = self.caller.clone() {
             let serve = Arc::clone(&self.serve);
-            let flow = FlowReceiver::new(self, receive);
+            let flow = OneWayReceiver::new(self, receive);
             serve.receive(peer, service, flow).await;
         }
     }

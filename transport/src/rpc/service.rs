@@ -7,7 +7,7 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
 
 use crate::admission::token::SessionBinding;
-use crate::stream::one_way::FlowReceiver;
+use crate::stream::one_way::OneWayReceiver;
 
 /// A kind of stream. The number is on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -66,7 +66,7 @@ pub trait Serve: Send + Sync + 'static {
 
     /// Takes in what a node sends one way. Who drops the flow before its end tells
     /// the sender so; that is also what those do who expect none.
-    fn receive(&self, _: KnownPeer, _: Service, _: FlowReceiver) -> BoxFuture<'static, ()> {
+    fn receive(&self, _: KnownPeer, _: Service, _: OneWayReceiver) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
 }

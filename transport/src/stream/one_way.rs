@@ -20,7 +20,7 @@ const CHUNKS: usize = 64;
 
 /// The sending end of a flow.
 #[derive(Debug)]
-pub struct FlowSender {
+pub struct OneWaySender {
     to: NodeId,
     quic: Connection,
     /// None once a write was given up half-way: what follows could not be read.
@@ -30,7 +30,7 @@ pub struct FlowSender {
 }
 
 /// The receiving end of a flow.
-pub struct FlowReceiver {
+pub struct OneWayReceiver {
     host: Host,
     stream: RecvStream,
     reader: FrameReader,
@@ -39,14 +39,14 @@ pub struct FlowReceiver {
 
 /// A flow that ended without having been finished. What came before is whole.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FlowError {
+pub enum OneWayError {
     #[error("the sender is gone: {0}")]
     Cut(String),
     #[error("the sender broke the protocol: {0}")]
     Broken(String),
 }
 
-impl FlowSender {
+impl OneWaySender {
     pub(crate) async fn open(
         to: NodeId,
         quic: Connection,
@@ -129,7 +129,7 @@ impl FlowSender {
     }
 }
 
-impl FlowReceiver {
+impl OneWayReceiver {
     pub(crate) fn new(host: Host, stream: RecvStream) -> Self {
         Self {
             reader: FrameReader::new(FrameKind::OneWay, host.flow_limit),
@@ -142,7 +142,7 @@ impl FlowReceiver {
     /// Waits for frames and appends all that are whole, in the order in which
     /// they were sent. None come after 0, the orderly end. Dropping the future
     /// loses nothing.
-    pub async fn receive(&mut self, bodies: &mut Vec<Bytes>) -> Result<usize, FlowError> {
+    pub async fn receive(&mut self, bodies: &mut Vec<Bytes>) -> Result<usize, OneWayError> {
         let had = bodies.len();
         loop {
             while let Some(body) = self.take_whole()? {
@@ -155,7 +155,7 @@ impl FlowReceiver {
     }
 
     /// Waits for the next frame alone; none comes after the orderly end.
-    pub(crate) async fn receive_one(&mut self) -> Result<Option<Bytes>, FlowError> {
+    pub(crate) async fn receive_one(&mut self) -> Result<Option<Bytes>, OneWayError> {
         loop {
             let body = self.take_whole()?;
             if body.is_some() || !self.read().await? {
@@ -165,14 +165,14 @@ impl FlowReceiver {
     }
 
     /// Says whether there is anything more.
-    async fn read(&mut self) -> Result<bool, FlowError> {
+    async fn read(&mut self) -> Result<bool, OneWayError> {
         let mut chunks = [const { Bytes::new() }; CHUNKS];
         let read = self.stream.read_chunks(&mut chunks).await;
-        let read = read.map_err(|error| FlowError::Cut(error.to_string()))?;
+        let read = read.map_err(|error| OneWayError::Cut(error.to_string()))?;
         let Some(read) = read else {
             return match self.reader.is_empty() {
                 true => Ok(false),
-                false => Err(FlowError::Cut(String::from("it ended within a frame"))),
+                false => Err(OneWayError::Cut(String::from("it ended within a frame"))),
             };
         };
         for chunk in chunks.into_iter().take(read) {
@@ -181,7 +181,7 @@ impl FlowReceiver {
         Ok(true)
     }
 
-    fn take_whole(&mut self) -> Result<Option<Bytes>, FlowError> {
+    fn take_whole(&mut self) -> Result<Option<Bytes>, OneWayError> {
         let frame = match self.reader.next() {
             Ok(Some(frame)) => frame,
             Ok(None) => return Ok(None),
@@ -195,8 +195,8 @@ impl FlowReceiver {
         Ok(Some(frame.body))
     }
 
-    fn broken(&self, error: &FrameError) -> FlowError {
+    fn broken(&self, error: &FrameError) -> OneWayError {
         self.host.line.end_broken(error);
-        FlowError::Broken(error.to_string())
+        OneWayError::Broken(error.to_string())
     }
 }

@@ -16,7 +16,7 @@ use quorate_model::ids::{Incarnation, NodeId, Origin};
 use crate::endpoint::Transport;
 use crate::rpc::link::LinkError;
 use crate::rpc::service::{KnownPeer, Service};
-use crate::stream::one_way::{FlowReceiver, FlowSender};
+use crate::stream::one_way::{OneWayReceiver, OneWaySender};
 
 /// How long the other half may take to come about.
 const ONWARD: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ impl Transport {
         by: NodeId,
         to: NodeId,
         timeout: Duration,
-    ) -> Result<FlowSender, LinkError> {
+    ) -> Result<OneWaySender, LinkError> {
         let mut flow = self.open_flow(by, Service::Detour, timeout).await?;
         let address = Bytes::copy_from_slice(&to.get().to_le_bytes());
         flow.send(&[address]).await?;
@@ -37,7 +37,7 @@ impl Transport {
     }
 
     /// A core's part: carries what a node has for another one, until either has enough.
-    pub async fn carry(self, from: KnownPeer, mut flow: FlowReceiver) {
+    pub async fn carry(self, from: KnownPeer, mut flow: OneWayReceiver) {
         let Ok(Some(address)) = flow.receive_one().await else {
             return;
         };
@@ -71,7 +71,7 @@ fn sender(from: &KnownPeer) -> Bytes {
 }
 
 /// Whose flow it is that a core has carried here.
-pub(crate) async fn carried_from(flow: &mut FlowReceiver) -> Option<Origin> {
+pub(crate) async fn carried_from(flow: &mut OneWayReceiver) -> Option<Origin> {
     let frame = flow.receive_one().await.ok()??;
     let (node, incarnation) = frame.split_at_checked(size_of::<u64>())?;
     Some(Origin {

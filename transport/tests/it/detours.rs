@@ -10,7 +10,8 @@ use quorate_model::ids::{Incarnation, NodeId, Origin};
 use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
 use quorate_transport::{
-    Caller, Courier, FlowReceiver, FlowSender, KnownPeer, Serve, Service, Transport, Way, hand_over,
+    Caller, ForwardHandler, KnownPeer, OneWayReceiver, OneWaySender, Serve, Service, StreamRoute,
+    Transport, hand_over,
 };
 use tokio::sync::mpsc;
 
@@ -25,7 +26,7 @@ impl Serve for Carrier {
         std::future::ready(Bytes::new()).boxed()
     }
 
-    fn receive(&self, from: KnownPeer, _: Service, flow: FlowReceiver) -> BoxFuture<'static, ()> {
+    fn receive(&self, from: KnownPeer, _: Service, flow: OneWayReceiver) -> BoxFuture<'static, ()> {
         let transport = self.0.get().unwrap().clone();
         transport.carry(from, flow).boxed()
     }
@@ -34,15 +35,20 @@ impl Serve for Carrier {
 /// Tells what has come, and from whom.
 struct Receiver(mpsc::Sender<(Origin, Bytes)>);
 
-impl Courier for Receiver {
+impl ForwardHandler for Receiver {
     fn begin(&self, _: &Transport) {}
 
     fn describe(&self, _: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>> {
         std::future::ready(Vec::new()).boxed()
     }
 
-    fn receive(&self, from: Origin, way: Way, mut flow: FlowReceiver) -> BoxFuture<'static, ()> {
-        assert_eq!(way, Way::ByCore);
+    fn receive(
+        &self,
+        from: Origin,
+        way: StreamRoute,
+        mut flow: OneWayReceiver,
+    ) -> BoxFuture<'static, ()> {
+        assert_eq!(way, StreamRoute::ByCore);
         let sender = self.0.clone();
         async move {
             let mut frames = Vec::new();
@@ -67,13 +73,13 @@ impl Serve for Host {
         &self,
         from: KnownPeer,
         service: Service,
-        flow: FlowReceiver,
+        flow: OneWayReceiver,
     ) -> BoxFuture<'static, ()> {
         hand_over(Arc::clone(&self.0) as _, from, service, flow).boxed()
     }
 }
 
-async fn is_lost(flow: &FlowSender) {
+async fn is_lost(flow: &OneWaySender) {
     tokio::time::timeout(PATIENCE, flow.lost())
         .await
         .expect("the flow ends");

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
 use quorate_transport::{
-    Caller, FlowError, FlowReceiver, FlowSender, KnownPeer, LinkError, Serve, Service,
+    Caller, KnownPeer, LinkError, OneWayError, OneWayReceiver, OneWaySender, Serve, Service,
     TransportConfig,
 };
 use tokio::sync::{Semaphore, mpsc};
@@ -24,7 +24,7 @@ struct Reader {
 #[derive(Debug, PartialEq)]
 enum Event {
     Frames(KnownPeer, Vec<Bytes>),
-    End(Result<(), FlowError>),
+    End(Result<(), OneWayError>),
 }
 
 impl Serve for Reader {
@@ -32,7 +32,7 @@ impl Serve for Reader {
         std::future::ready(Bytes::new()).boxed()
     }
 
-    fn receive(&self, from: KnownPeer, _: Service, flow: FlowReceiver) -> BoxFuture<'static, ()> {
+    fn receive(&self, from: KnownPeer, _: Service, flow: OneWayReceiver) -> BoxFuture<'static, ()> {
         let (may_read, read) = (Arc::clone(&self.may_read), self.read.clone());
         read_all(from, flow, may_read, read).boxed()
     }
@@ -40,7 +40,7 @@ impl Serve for Reader {
 
 async fn read_all(
     from: KnownPeer,
-    mut flow: FlowReceiver,
+    mut flow: OneWayReceiver,
     may_read: Arc<Semaphore>,
     read: mpsc::Sender<Event>,
 ) {
@@ -91,7 +91,7 @@ impl Pair {
         }
     }
 
-    async fn open(&self) -> FlowSender {
+    async fn open(&self) -> OneWaySender {
         let opened = self
             .one
             .transport
@@ -106,7 +106,7 @@ impl Pair {
 }
 
 /// What the other side thinks of a flow takes a moment to arrive.
-async fn send_until_it_fails(mut flow: FlowSender) -> String {
+async fn send_until_it_fails(mut flow: OneWaySender) -> String {
     for _ in 0..1_000 {
         if let Err(error) = flow.send(&[Bytes::from_static(b"?")]).await {
             return error.to_string();
@@ -186,7 +186,7 @@ async fn a_receiver_that_does_not_read_holds_the_sender_up() {
         }
     };
     assert_eq!(arrived, held_up);
-    assert!(matches!(end, Err(FlowError::Cut(_))), "{end:?}");
+    assert!(matches!(end, Err(OneWayError::Cut(_))), "{end:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -225,7 +225,10 @@ async fn a_sender_that_is_gone_is_no_orderly_end() {
         .shutdown(Duration::from_millis(200))
         .await;
     let end = pair.next().await;
-    assert!(matches!(end, Event::End(Err(FlowError::Cut(_)))), "{end:?}");
+    assert!(
+        matches!(end, Event::End(Err(OneWayError::Cut(_)))),
+        "{end:?}"
+    );
     assert!(flow.send(&[Bytes::from_static(b"more")]).await.is_err());
 }
 

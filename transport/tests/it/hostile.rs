@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_transport::{Caller, Environment, Serve, Service, Trust, Visit, VisitError};
+use quorate_transport::{
+    Caller, Environment, JoinConnection, JoinConnectionError, Serve, Service, Trust,
+};
 use tokio::sync::Notify;
 
 use crate::support::{Blueprint, Node, PATIENCE, SECOND, authority, test_config};
@@ -27,7 +29,7 @@ impl Pair {
     }
 
     /// A stranger comes to the first.
-    async fn visit(&self) -> Result<Visit, VisitError> {
+    async fn visit(&self) -> Result<JoinConnection, JoinConnectionError> {
         visit(&self.one).await
     }
 
@@ -36,13 +38,13 @@ impl Pair {
     }
 }
 
-async fn visit(node: &Node) -> Result<Visit, VisitError> {
+async fn visit(node: &Node) -> Result<JoinConnection, JoinConnectionError> {
     let environment = Environment::system(1);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let socket = environment.runtime.wrap_udp_socket(socket).unwrap();
     let config = test_config();
     let addresses = [node.address.clone()];
-    Visit::begin(&environment, &config, socket, &addresses, Trust::ProofLater).await
+    JoinConnection::begin(&environment, &config, socket, &addresses, Trust::ProofLater).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,7 +99,7 @@ async fn a_stranger_who_goes_on_asking_is_sent_away() {
         assert_eq!(ask().await.unwrap(), "a stranger Admission 1");
     }
     let closed = ask().await.unwrap_err();
-    let VisitError::Closed(why) = &closed else {
+    let JoinConnectionError::Closed(why) = &closed else {
         panic!("{closed}");
     };
     assert!(why.contains("a visit is for few questions"), "{why}");
@@ -149,7 +151,10 @@ async fn what_a_stranger_asked_ends_with_its_visit() {
         result = visit.ask(Bytes::from_static(b"?"), PATIENCE) => panic!("{result:?}"),
     }
     let unanswered = visit.ask(Bytes::from_static(b"?"), SECOND / 5).await;
-    assert!(matches!(unanswered, Err(VisitError::Timeout { .. })));
+    assert!(matches!(
+        unanswered,
+        Err(JoinConnectionError::Timeout { .. })
+    ));
     drop(visit);
     // Below the 30 s after which the server ends every visit.
     tokio::time::timeout(20 * SECOND, given_up.notified())

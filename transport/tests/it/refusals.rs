@@ -7,8 +7,8 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation};
 use quorate_transport::{
-    AuthorityHash, Environment, JoinToken, ProtocolRange, Service, TransportConfig, Trust, Visit,
-    VisitError,
+    CaFingerprint, Environment, JoinConnection, JoinConnectionError, JoinToken, ProtocolRange,
+    Service, TransportConfig, Trust,
 };
 
 use crate::support::{Blueprint, Node, PATIENCE, authority, name, test_config};
@@ -119,17 +119,17 @@ fn visitor() -> (Environment, Arc<dyn quinn::AsyncUdpSocket>) {
     (environment, socket)
 }
 
-async fn visit(to: &Node, trust: Trust) -> Result<Visit, VisitError> {
+async fn visit(to: &Node, trust: Trust) -> Result<JoinConnection, JoinConnectionError> {
     let (environment, socket) = visitor();
     let addresses = [to.address.clone()];
-    Visit::begin(&environment, &test_config(), socket, &addresses, trust).await
+    JoinConnection::begin(&environment, &test_config(), socket, &addresses, trust).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_checks_the_authority_before_it_says_anything() {
     let authority = authority(1);
     let one = Blueprint::new(1, &authority).start();
-    let hash = AuthorityHash::of(authority.certificate());
+    let hash = CaFingerprint::of(authority.certificate());
     let token = JoinToken::make(TokenRole::Core, hash).unwrap();
     let visited = visit(&one, Trust::Authority(token.authority))
         .await
@@ -137,10 +137,10 @@ async fn a_stranger_checks_the_authority_before_it_says_anything() {
     let answer = visited.ask(Bytes::from_static(b"x"), PATIENCE).await;
     assert_eq!(answer.unwrap(), "a stranger Admission 1");
 
-    let other = AuthorityHash::new([0; 32]);
+    let other = CaFingerprint::new([0; 32]);
     let refused = visit(&one, Trust::Authority(other)).await.unwrap_err();
     assert!(
-        matches!(refused, VisitError::OtherAuthority { .. }),
+        matches!(refused, JoinConnectionError::OtherAuthority { .. }),
         "{refused}"
     );
     visit(&one, Trust::ProofLater).await.unwrap();
@@ -161,7 +161,7 @@ async fn nobody_there_is_said_in_time() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let addresses = [silent.local_addr().unwrap().to_string()];
     let config = TransportConfig::default();
-    let visit = Visit::begin(&environment, &config, socket, &addresses, Trust::ProofLater);
+    let visit = JoinConnection::begin(&environment, &config, socket, &addresses, Trust::ProofLater);
     let visit = tokio::time::timeout(PATIENCE, visit).await.unwrap();
     let said = visit.unwrap_err().to_string();
     assert!(

@@ -3,8 +3,8 @@ use std::num::NonZeroU32;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::PublishHead;
-use quorate_mqtt::message::{Passing, Traits};
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::moment::MonotonicTime;
 use quorate_mqtt::session::Outbox;
 use quorate_mqtt::version::Version;
 
@@ -48,10 +48,10 @@ impl Write for Narrow {
 }
 
 fn put(output: &mut Output, payload: &[u8]) {
-    let traits = Traits {
+    let traits = MessageMeta {
         qos: QoS::AtMostOnce,
         retain: false,
-        expires: Moment::NEVER,
+        expires: MonotonicTime::NEVER,
         publisher: None,
     };
     let head = PublishHead {
@@ -74,7 +74,7 @@ fn put(output: &mut Output, payload: &[u8]) {
         output: &mut taken,
         pool: &mut OutputPool::default(),
     };
-    outbox.send_message(&head, &Passing::new(traits, "a", &[], payload));
+    outbox.send_message(&head, &MessageRef::new(traits, "a", &[], payload));
     *output = *taken.unwrap();
 }
 

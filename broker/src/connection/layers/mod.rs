@@ -21,8 +21,8 @@ use std::sync::Arc;
 
 pub(crate) use end::LayerEnd;
 use head::Head;
-pub(crate) use pace::Pace;
-use quorate_mqtt::moment::Moment;
+pub(crate) use pace::RateLimiter;
+use quorate_mqtt::moment::MonotonicTime;
 use rustls::ServerConfig;
 use tls::TlsLayer;
 use websocket::WebSocketLayer;
@@ -38,7 +38,7 @@ pub(crate) struct Layers {
     proxy: Option<Head>,
     tls: Option<Box<TlsLayer>>,
     websocket: Option<WebSocketLayer>,
-    pace: Option<Pace>,
+    pace: Option<RateLimiter>,
     /// Set when nothing more will come through.
     end: Option<LayerEnd>,
     /// The broker has ended the connection.
@@ -53,7 +53,7 @@ pub(crate) struct LayersPlan {
     pub(crate) has_proxy_protocol: bool,
     pub(crate) tls: Option<Arc<ServerConfig>>,
     pub(crate) websocket: Option<Arc<WebSocketConfig>>,
-    pub(crate) pace: Option<Pace>,
+    pub(crate) pace: Option<RateLimiter>,
 }
 
 impl LayersPlan {
@@ -208,7 +208,7 @@ impl Layers {
     }
 
     /// How many bytes may be read now.
-    pub(crate) fn readable(&mut self, now: Moment) -> usize {
+    pub(crate) fn readable(&mut self, now: MonotonicTime) -> usize {
         if self.end.is_some() {
             return 0;
         }
@@ -223,7 +223,7 @@ impl Layers {
     }
 
     /// How many of the bytes may be handled now.
-    pub(crate) fn allowed(&mut self, bytes: &[u8], now: Moment) -> usize {
+    pub(crate) fn allowed(&mut self, bytes: &[u8], now: MonotonicTime) -> usize {
         let pace = self.pace.as_mut();
         pace.map_or(bytes.len(), |pace| pace.allowed(bytes, now))
     }
@@ -235,7 +235,7 @@ impl Layers {
     }
 
     /// Until when nothing more is read, if somebody has to see to it that it goes on.
-    pub(crate) fn begin_wait(&mut self, now: Moment) -> Option<Moment> {
+    pub(crate) fn begin_wait(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
         self.pace.as_mut()?.begin_wait(now)
     }
 
@@ -247,7 +247,7 @@ impl Layers {
 
     /// Whether packets wait for their time.
     pub(crate) fn holds_packets(&self) -> bool {
-        self.pace.as_ref().is_some_and(Pace::holds_packets)
+        self.pace.as_ref().is_some_and(RateLimiter::holds_packets)
     }
 }
 

@@ -4,7 +4,7 @@
 use std::num::{NonZeroU32, NonZeroU64};
 
 use quorate_mqtt::codec::frame::{Split, split};
-use quorate_mqtt::moment::Moment;
+use quorate_mqtt::moment::MonotonicTime;
 
 use crate::token_bucket::TokenBucket;
 
@@ -14,7 +14,7 @@ const PUBLISH: u8 = 3;
 const PORTIONS: u64 = 16;
 
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct RateLimiter {
     bytes: Option<TokenBucket>,
     messages: Option<TokenBucket>,
     bytes_portion: u64,
@@ -24,12 +24,12 @@ pub(crate) struct Pace {
     waits: bool,
 }
 
-impl Pace {
+impl RateLimiter {
     /// None where nothing is limited.
     pub(crate) fn new(
         bytes: Option<NonZeroU64>,
         messages: Option<NonZeroU32>,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Option<Self> {
         if bytes.is_none() && messages.is_none() {
             return None;
@@ -44,7 +44,7 @@ impl Pace {
     }
 
     /// How many bytes may be read.
-    pub(super) fn readable(&mut self, now: Moment) -> usize {
+    pub(super) fn readable(&mut self, now: MonotonicTime) -> usize {
         if self.waits || self.holds_packets {
             return 0;
         }
@@ -63,7 +63,7 @@ impl Pace {
     }
 
     /// How many of the bytes hold no more PUBLISH packets than may come.
-    pub(super) fn allowed(&mut self, bytes: &[u8], now: Moment) -> usize {
+    pub(super) fn allowed(&mut self, bytes: &[u8], now: MonotonicTime) -> usize {
         let Some(messages) = &mut self.messages else {
             return bytes.len();
         };
@@ -97,7 +97,7 @@ impl Pace {
 
     /// Begins to wait if nothing may be read now: until when. None if there is nothing
     /// to wait for, or somebody waits already.
-    pub(super) fn begin_wait(&mut self, now: Moment) -> Option<Moment> {
+    pub(super) fn begin_wait(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
         if self.waits {
             return None;
         }
@@ -142,13 +142,13 @@ mod tests {
     const PUBLISH_PACKET: [u8; 5] = [0x30, 3, 0, 1, b'a'];
     const PING: [u8; 2] = [0xc0, 0];
 
-    fn at(millis: u64) -> Moment {
-        Moment::from_millis(millis)
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
     }
 
     #[test]
     fn publishes_are_counted_and_others_pass() {
-        let mut pace = Pace::new(None, NonZeroU32::new(2), at(0)).unwrap();
+        let mut pace = RateLimiter::new(None, NonZeroU32::new(2), at(0)).unwrap();
         let bytes = [
             &PING[..],
             &PUBLISH_PACKET,
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_packet_that_is_not_complete_passes() {
-        let mut pace = Pace::new(None, NonZeroU32::new(1), at(0)).unwrap();
+        let mut pace = RateLimiter::new(None, NonZeroU32::new(1), at(0)).unwrap();
         let bytes = [&PUBLISH_PACKET[..], &PUBLISH_PACKET[..4]].concat();
         assert_eq!(pace.allowed(&bytes, at(0)), bytes.len());
         pace.spend_messages(&bytes);
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn bytes_are_read_as_far_as_they_may() {
-        let mut pace = Pace::new(NonZeroU64::new(1600), None, at(0)).unwrap();
+        let mut pace = RateLimiter::new(NonZeroU64::new(1600), None, at(0)).unwrap();
         assert_eq!(pace.readable(at(0)), 1600);
         pace.spend_bytes(1600);
         assert_eq!(pace.allowed(&PUBLISH_PACKET, at(0)), 5);
@@ -194,6 +194,6 @@ mod tests {
 
     #[test]
     fn what_is_not_limited_has_no_pace() {
-        assert!(Pace::new(None, None, at(0)).is_none());
+        assert!(RateLimiter::new(None, None, at(0)).is_none());
     }
 }

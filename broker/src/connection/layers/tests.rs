@@ -110,13 +110,13 @@ fn nothing_comes_through_after_a_fault() {
         layers.end(),
         Some(LayerEnd::Proxy(ProxyError::Missing))
     ));
-    assert_eq!(layers.readable(Moment::from_millis(0)), 0);
+    assert_eq!(layers.readable(MonotonicTime::from_millis(0)), 0);
 }
 
 #[test]
 fn without_layers_there_are_none() {
     assert!(LayersPlan::default().build().unwrap().is_none());
-    let pace = Pace::new(None, NonZeroU32::new(1), Moment::from_millis(0));
+    let pace = RateLimiter::new(None, NonZeroU32::new(1), MonotonicTime::from_millis(0));
     let plan = LayersPlan {
         pace,
         ..LayersPlan::default()

@@ -99,19 +99,19 @@ impl TlsLayer {
         self.session.send_close_notify();
     }
 
-    pub(super) fn over<'a, S: Write>(&'a mut self, socket: &'a mut S) -> Sealing<'a, S> {
-        Sealing { tls: self, socket }
+    pub(super) fn over<'a, S: Write>(&'a mut self, socket: &'a mut S) -> TlsWriter<'a, S> {
+        TlsWriter { tls: self, socket }
     }
 }
 
 /// Seals what is written to it, for the socket. A write is short only when the socket is
 /// full, as one to the socket itself would be.
-pub(super) struct Sealing<'a, S> {
+pub(super) struct TlsWriter<'a, S> {
     tls: &'a mut TlsLayer,
     socket: &'a mut S,
 }
 
-impl<S: Write> Sealing<'_, S> {
+impl<S: Write> TlsWriter<'_, S> {
     /// Sends all that is sealed.
     pub(super) fn send(&mut self) -> io::Result<()> {
         while self.tls.session.wants_write() {
@@ -126,7 +126,7 @@ impl<S: Write> Sealing<'_, S> {
     }
 }
 
-impl<S: Write> Write for Sealing<'_, S> {
+impl<S: Write> Write for TlsWriter<'_, S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }

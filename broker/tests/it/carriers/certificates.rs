@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 
-use quorate_broker::{Carrier, ClientCertificates, TlsConfig, TlsVersion};
+use quorate_broker::{ClientCertificates, ListenerTransport, TlsConfig, TlsVersion};
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -23,8 +23,8 @@ fn serving_known(tls: TlsConfig) -> TestBroker {
     })
 }
 
-fn carrier(tls: TlsConfig) -> Carrier {
-    Carrier::Stream {
+fn carrier(tls: TlsConfig) -> ListenerTransport {
+    ListenerTransport::Stream {
         proxy_protocol: false,
         tls: Some(tls),
         websocket: None,

@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read, Write};
 use std::time::Instant;
 
-use quorate_broker::Carrier;
+use quorate_broker::ListenerTransport;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -106,7 +106,7 @@ fn a_polite_end_is_polite_on_every_carrier() {
 fn a_client_that_stalls_in_a_handshake_is_not_waited_for() {
     let authority = Authority::make();
     let timeout = SHORT_TIMEOUT;
-    let brief = |carrier: Carrier| {
+    let brief = |carrier: ListenerTransport| {
         let mut listener = listener(carrier);
         listener.first_packet_timeout = timeout;
         listener
@@ -146,7 +146,7 @@ fn a_client_that_stalls_in_a_handshake_is_not_waited_for() {
 
 #[test]
 fn who_comes_around_the_proxy_is_refused() {
-    let carrier = Carrier::Stream {
+    let carrier = ListenerTransport::Stream {
         proxy_protocol: true,
         tls: None,
         websocket: None,
@@ -203,7 +203,7 @@ fn packets_before_the_answer_and_an_end_are_handled() {
 #[test]
 fn other_protocols_are_turned_away_at_once() {
     let authority = Authority::make();
-    let tls = |has_websocket: bool| Carrier::Stream {
+    let tls = |has_websocket: bool| ListenerTransport::Stream {
         proxy_protocol: false,
         tls: Some(authority.server()),
         websocket: has_websocket.then(websocket),

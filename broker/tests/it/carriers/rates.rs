@@ -98,7 +98,7 @@ fn both_limits_hold_together() {
 
 #[test]
 fn connections_come_as_fast_as_they_may() {
-    let mut slow = listener(quorate_broker::Carrier::TCP);
+    let mut slow = listener(quorate_broker::ListenerTransport::TCP);
     slow.max_connect_rate = NonZeroU32::new(10);
     let broker = TestBroker::on(vec![slow]);
     let began = Instant::now();
@@ -115,9 +115,12 @@ fn connections_come_as_fast_as_they_may() {
 
 #[test]
 fn each_listener_counts_its_own_connections() {
-    let mut small = listener(quorate_broker::Carrier::TCP);
+    let mut small = listener(quorate_broker::ListenerTransport::TCP);
     small.max_connections = 2;
-    let broker = TestBroker::on(vec![small, listener(quorate_broker::Carrier::TCP)]);
+    let broker = TestBroker::on(vec![
+        small,
+        listener(quorate_broker::ListenerTransport::TCP),
+    ]);
     let addresses = broker.broker().addresses();
     let open = |listener: usize, id: &str| {
         let mut client = Client::open(addresses[listener], Version::V5);

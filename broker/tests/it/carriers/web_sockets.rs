@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::net::TcpStream;
 
-use quorate_broker::Carrier;
+use quorate_broker::ListenerTransport;
 use quorate_broker::websocket::close_code::CloseCode;
 use quorate_broker::websocket::frame::Opcode;
 use quorate_model::retained::QoS;
@@ -14,7 +14,7 @@ use quorate_mqtt::version::Version;
 use crate::support::{Client, PATH, TestBroker, WebSocket, connect, listener, message, websocket};
 
 fn broker() -> TestBroker {
-    TestBroker::on(vec![listener(Carrier::Stream {
+    TestBroker::on(vec![listener(ListenerTransport::Stream {
         proxy_protocol: false,
         tls: None,
         websocket: Some(websocket()),

@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
-use quorate_broker::Carrier;
+use quorate_broker::ListenerTransport;
 use quorate_mqtt::version::Version;
 
 use super::bytes::{ConnectBytes, PINGREQ, join, publish, subscribe};
@@ -23,7 +23,7 @@ const BINARY: u8 = 2;
 const CLOSE: u8 = 8;
 
 fn broker() -> TestBroker {
-    TestBroker::on(vec![listener(Carrier::Stream {
+    TestBroker::on(vec![listener(ListenerTransport::Stream {
         proxy_protocol: false,
         tls: None,
         websocket: Some(websocket()),

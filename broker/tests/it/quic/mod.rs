@@ -9,7 +9,7 @@ mod one_stream;
 use std::sync::atomic::Ordering;
 
 use quinn::TransportConfig;
-use quorate_broker::{Carrier, ListenerConfig, TlsVersion};
+use quorate_broker::{ListenerConfig, ListenerTransport, TlsVersion};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
@@ -30,10 +30,10 @@ impl Quic {
         let authority = Authority::make();
         let mut tls = authority.server();
         tls.min_version = TlsVersion::V1_3;
-        let mut quic = listener(Carrier::Quic { tls });
+        let mut quic = listener(ListenerTransport::Quic { tls });
         change(&mut quic);
         Self {
-            broker: TestBroker::on(vec![quic, listener(Carrier::TCP)]),
+            broker: TestBroker::on(vec![quic, listener(ListenerTransport::TCP)]),
             authority,
         }
     }

@@ -120,7 +120,7 @@ fn clients_show_certificates_where_they_have_to() {
     tls.min_version = quorate_broker::TlsVersion::V1_3;
     tls.client_certificates = ClientCertificates::Required { ca };
     let broker = TestBroker::configured(|config| {
-        config.listeners = vec![listener(quorate_broker::Carrier::Quic { tls })];
+        config.listeners = vec![listener(quorate_broker::ListenerTransport::Quic { tls })];
         // Nobody has a name here, and none is needed.
         config.authentication.allow_anonymous = false;
     });

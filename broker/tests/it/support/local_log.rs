@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use quorate_broker::{DealtDone, Decided, Done, ReadDone};
-use quorate_model::ids::{
-    Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence, Timestamp,
-};
+use quorate_broker::{AssignmentCallback, Committed, ProposalCallback, ReadCallback};
+use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp};
 use quorate_model::message_log::{
-    Dealt, Found, GroupWish, LogRead, Portion, PortionWriter, ShardState, read_messages,
+    Assignment, FetchedMessage, GroupFetch, LogRead, MessageBatch, MessageBatchWriter, ShardState,
+    read_messages,
 };
 use quorate_model::protocol::wire;
 use quorate_model::state::command::{Batch, Command, Request};
@@ -26,20 +25,20 @@ struct State {
     released: usize,
     messages: Vec<Kept>,
     /// Who waits for what comes next.
-    waiting: Vec<(LogRead, ReadDone)>,
+    waiting: Vec<(LogRead, ReadCallback)>,
     /// Members of the group have got these.
-    done: BTreeSet<MessageNumber>,
+    done: BTreeSet<Offset>,
 }
 
 struct Kept {
-    number: MessageNumber,
+    number: Offset,
     view: Revision,
     topic: String,
     rest: Vec<u8>,
 }
 
 impl LocalLog {
-    pub(crate) fn end(&self) -> MessageNumber {
+    pub(crate) fn end(&self) -> Offset {
         self.0.lock().unwrap().shard.next_message()
     }
 
@@ -56,7 +55,7 @@ impl LocalLog {
         self.0.lock().unwrap().released
     }
 
-    pub(crate) fn write(&self, commands: Vec<Command>, done: Done) {
+    pub(crate) fn write(&self, commands: Vec<Command>, done: ProposalCallback) {
         let (decided, answers) = self.0.lock().unwrap().write(commands);
         done(Ok(decided));
         for (portion, done) in answers {
@@ -65,10 +64,10 @@ impl LocalLog {
     }
 
     /// The messages that no member has or has had, for a group that has been there from the start.
-    pub(crate) fn take_for_group(&self, wish: &GroupWish, done: DealtDone) {
+    pub(crate) fn take_for_group(&self, wish: &GroupFetch, done: AssignmentCallback) {
         let mut state = self.0.lock().unwrap();
         state.done.extend(&wish.done);
-        let mut portion = PortionWriter::default();
+        let mut portion = MessageBatchWriter::default();
         for kept in &state.messages {
             let topic = TopicName::new(kept.topic.as_str()).unwrap();
             let is_free = !state.done.contains(&kept.number) && !wish.held.contains(&kept.number);
@@ -76,9 +75,9 @@ impl LocalLog {
                 portion.add(&kept.found());
             }
         }
-        let dealt = Dealt {
+        let dealt = Assignment {
             dealer: 1,
-            noted: MessageNumber::default(),
+            noted: Offset::default(),
             is_again: false,
             portion: portion.finish(state.shard.next_message()),
         };
@@ -86,7 +85,7 @@ impl LocalLog {
         done(Ok(Some(dealt)));
     }
 
-    pub(crate) fn read(&self, read: LogRead, done: ReadDone) {
+    pub(crate) fn read(&self, read: LogRead, done: ReadCallback) {
         let mut state = self.0.lock().unwrap();
         let portion = state.portion(&read);
         if (state.is_stalled || portion.is_empty()) && read.from != LogRead::END {
@@ -98,8 +97,8 @@ impl LocalLog {
 }
 
 impl Kept {
-    fn found(&self) -> Found<'_> {
-        Found {
+    fn found(&self) -> FetchedMessage<'_> {
+        FetchedMessage {
             number: self.number,
             view: self.view,
             time: Timestamp::new(1_000),
@@ -110,7 +109,7 @@ impl Kept {
 }
 
 impl State {
-    fn write(&mut self, commands: Vec<Command>) -> (Decided, Vec<(Portion, ReadDone)>) {
+    fn write(&mut self, commands: Vec<Command>) -> (Committed, Vec<(MessageBatch, ReadCallback)>) {
         self.sequence += 1;
         self.is_stalled = false;
         let batch = Batch {
@@ -154,11 +153,11 @@ impl State {
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         let answers = waiting.map(|(read, done)| (self.portion(&read), done));
         let answers = answers.collect();
-        (Decided { revision, replies }, answers)
+        (Committed { revision, replies }, answers)
     }
 
-    fn portion(&self, read: &LogRead) -> Portion {
-        let mut portion = PortionWriter::default();
+    fn portion(&self, read: &LogRead) -> MessageBatch {
+        let mut portion = MessageBatchWriter::default();
         for kept in self.messages.iter().filter(|it| it.number >= read.from) {
             portion.add(&kept.found());
         }

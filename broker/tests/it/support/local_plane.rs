@@ -6,14 +6,17 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quorate_broker::{ControlPlane, DealtDone, Decided, Done, Patience, ReadDone, Unavailable};
+use quorate_broker::{
+    AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, Unavailable,
+    VisibilityWait,
+};
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
-    ClusterId, Epoch, Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence, Timestamp,
+    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
-use quorate_model::message_log::{GroupWish, LogLayout, LogRead};
+use quorate_model::message_log::{GroupFetch, LogLayout, LogRead};
 use quorate_model::protocol::control::SessionReport;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
@@ -25,7 +28,7 @@ use quorate_model::state::view::ClusterView;
 use super::PATIENCE;
 use super::local_log::LocalLog;
 
-type Undecided = (Vec<Command>, Done);
+type Undecided = (Vec<Command>, ProposalCallback);
 
 pub(crate) struct LocalPlane {
     state: Mutex<(ClusterState, u64)>,
@@ -37,7 +40,7 @@ pub(crate) struct LocalPlane {
     held_back: Mutex<Option<VecDeque<Undecided>>>,
     proposals: AtomicUsize,
     /// For what others were waited for, and how.
-    waits: Mutex<Vec<(Revision, Patience)>>,
+    waits: Mutex<Vec<(Revision, VisibilityWait)>>,
     pub(crate) log: Arc<LocalLog>,
 }
 
@@ -91,7 +94,7 @@ impl LocalPlane {
         let client = ClientId::new(client).unwrap();
         let start = Instant::now();
         loop {
-            let held = [MessageNumber::default()..self.log.end()];
+            let held = [Offset::default()..self.log.end()];
             let sessions = self.state.lock().unwrap().0.kept_sessions();
             let report = sessions.report(&client, &held, 0).unwrap();
             if report.ends.is_some() {
@@ -113,7 +116,7 @@ impl LocalPlane {
     }
 
     /// For what others have been waited for since the last call, and how.
-    pub(crate) fn take_waits(&self) -> Vec<(Revision, Patience)> {
+    pub(crate) fn take_waits(&self) -> Vec<(Revision, VisibilityWait)> {
         std::mem::take(&mut self.waits.lock().unwrap())
     }
 
@@ -189,7 +192,7 @@ impl LocalPlane {
         let (_, done) = self.oldest();
         let revision = self.state.lock().unwrap().0.revision();
         let current = Some(Epoch::new(revision));
-        done(Ok(Decided {
+        done(Ok(Committed {
             revision,
             replies: vec![Reply::Rejected(Rejection::ClaimLost { current })],
         }));
@@ -212,10 +215,10 @@ impl LocalPlane {
         self.apply_in(2, vec![begin, offer]).notices.len()
     }
 
-    fn apply(&self, commands: Vec<Command>) -> Decided {
+    fn apply(&self, commands: Vec<Command>) -> Committed {
         let applied = self.apply_in(1, commands);
         let outcome = applied.outcomes.into_iter().next().unwrap();
-        Decided {
+        Committed {
             revision: applied.revision,
             replies: outcome.unwrap().replies,
         }
@@ -266,7 +269,7 @@ fn founder() -> Member {
 }
 
 impl ControlPlane for LocalPlane {
-    fn propose(&self, commands: Vec<Command>, done: Done) {
+    fn propose(&self, commands: Vec<Command>, done: ProposalCallback) {
         self.proposals.fetch_add(1, Ordering::SeqCst);
         if self.is_cut_off.load(Ordering::SeqCst) {
             let why = "the test has cut it off".to_owned();
@@ -287,18 +290,18 @@ impl ControlPlane for LocalPlane {
     fn when_heeded(
         &self,
         revision: Revision,
-        patience: Patience,
+        patience: VisibilityWait,
         then: Box<dyn FnOnce(bool) + Send>,
     ) {
         self.waits.lock().unwrap().push((revision, patience));
         then(true);
     }
 
-    fn write_log(&self, _: u8, commands: Vec<Command>, done: Done) {
+    fn write_log(&self, _: u8, commands: Vec<Command>, done: ProposalCallback) {
         self.log.write(commands, done);
     }
 
-    fn take_for_group(&self, wish: GroupWish, done: DealtDone) {
+    fn take_for_group(&self, wish: GroupFetch, done: AssignmentCallback) {
         let log = Arc::clone(&self.log);
         // Whoever has got nothing asks again.
         thread::spawn(move || {
@@ -307,7 +310,7 @@ impl ControlPlane for LocalPlane {
         });
     }
 
-    fn read_log(&self, read: LogRead, done: ReadDone) {
+    fn read_log(&self, read: LogRead, done: ReadCallback) {
         self.log.read(read, done);
     }
 }

@@ -22,10 +22,10 @@ pub(crate) use client::{Client, Received, id, message};
 pub(crate) use local_plane::LocalPlane;
 pub(crate) use quic::{QuicClient, QuicStream};
 use quorate_broker::{
-    AuthenticationConfig, Broker, BrokerConfig, Carrier, ListenerConfig, SharedStrategy,
+    AuthenticationConfig, Broker, BrokerConfig, ListenerConfig, ListenerTransport, SharedStrategy,
 };
-use quorate_model::mutant::Planted;
-use quorate_model::retained::RetainedBound;
+use quorate_model::mutant::ActiveMutant;
+use quorate_model::retained::RetainedQuota;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
@@ -92,19 +92,19 @@ impl TestBroker {
         // Several concurrent tests open hundreds of sockets each.
         quorate_faults::files::raise_open_file_limit().unwrap();
         BrokerConfig {
-            listeners: vec![listener(Carrier::TCP)],
+            listeners: vec![listener(ListenerTransport::TCP)],
             authentication: AuthenticationConfig::default(),
             limits: Limits::default(),
             max_partial_packet_bytes: 1 << 30,
             max_sessions: 1_000,
-            retained_bound: RetainedBound::NONE,
+            retained_bound: RetainedQuota::NONE,
             shared_strategy: SharedStrategy::RoundRobin,
             keeps_qos_0: false,
             threads: 3,
             server_reference: None,
             hash_seed: 7,
             drain_timeout: Duration::from_secs(5),
-            planted: Planted::NOTHING,
+            planted: ActiveMutant::NOTHING,
         }
     }
 
@@ -142,7 +142,7 @@ impl TestBroker {
     }
 }
 
-pub(crate) fn listener(carrier: Carrier) -> ListenerConfig {
+pub(crate) fn listener(carrier: ListenerTransport) -> ListenerConfig {
     ListenerConfig {
         name: "some.name".to_owned(),
         bind: ([127, 0, 0, 1], 0).into(),

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_broker::{Carrier, WebSocketConfig};
+use quorate_broker::{ListenerTransport, WebSocketConfig};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::Authority;
@@ -31,13 +31,13 @@ pub(crate) struct Way {
 
 impl Way {
     /// All that there are, with the carrier for each.
-    pub(crate) fn all(authority: &Authority) -> Vec<(Carrier, Self)> {
+    pub(crate) fn all(authority: &Authority) -> Vec<(ListenerTransport, Self)> {
         let mut ways = Vec::new();
         for proxy in [None, Some(proxy_v1()), Some(proxy_v2())] {
             for (has_tls, has_websocket) in
                 [(false, false), (true, false), (false, true), (true, true)]
             {
-                let carrier = Carrier::Stream {
+                let carrier = ListenerTransport::Stream {
                     proxy_protocol: proxy.is_some(),
                     tls: has_tls.then(|| authority.server()),
                     websocket: has_websocket.then(websocket),

@@ -15,16 +15,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quorate_model::ids::{Epoch, MessageNumber, Revision, Timestamp};
+use quorate_model::ids::{Epoch, Offset, Revision, Timestamp};
 use quorate_model::session::client_id::ClientId;
-use quorate_model::state::{Absentee, KeptSessions};
+use quorate_model::state::{OfflineSession, SessionsSnapshot};
 use quorate_raft_store::StoreError;
 use tokio::time::Instant;
 
-use crate::api::control::Control;
-use crate::config::MostWaiting;
+use crate::api::control::ControlService;
+use crate::config::BacklogQuota;
 use crate::message_log::retention::cursor_advance;
-use crate::message_log::{Shard, Waiting, Wanted};
+use crate::message_log::{BacklogMessage, FilterSet, Shard};
 use crate::metrics::Role;
 
 const LOOK: Duration = Duration::from_secs(1);
@@ -48,8 +48,8 @@ struct Queue {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Part {
-    next: MessageNumber,
-    counted: MessageNumber,
+    next: Offset,
+    counted: Offset,
     messages: u64,
     bytes: u64,
 }
@@ -57,13 +57,13 @@ struct Part {
 /// The oldest messages of one shard that wait.
 #[derive(Debug)]
 struct Head {
-    waiting: Vec<Waiting>,
+    waiting: Vec<BacklogMessage>,
     /// There are no others.
     is_all: bool,
 }
 
 /// How far sessions are to go on, by shard.
-type Passed = BTreeMap<u8, Vec<(ClientId, MessageNumber)>>;
+type Passed = BTreeMap<u8, Vec<(ClientId, Offset)>>;
 
 /// What is known of all of them from one look to the next.
 #[derive(Debug)]
@@ -77,9 +77,9 @@ struct Rounds {
 }
 
 /// Runs as long as the life does.
-pub(crate) async fn run(control: Arc<Control>) {
+pub(crate) async fn run(control: Arc<ControlService>) {
     let limits = control.core.config().most_waiting;
-    if limits == MostWaiting::default() {
+    if limits == BacklogQuota::default() {
         return;
     }
     let mut rounds = Rounds::new();
@@ -116,7 +116,7 @@ pub(crate) async fn run(control: Arc<Control>) {
 }
 
 /// Whether the cluster knows of all of it.
-async fn pass_over(control: &Control, passed: Passed) -> bool {
+async fn pass_over(control: &ControlService, passed: Passed) -> bool {
     for (shard, sessions) in passed {
         if let Err(error) = cursor_advance::pass_over(control, shard, sessions, true).await {
             tracing::debug!(shard, %error, "what is too much waits for now");
@@ -140,8 +140,8 @@ impl Rounds {
     async fn go_on(
         &mut self,
         shards: &[Shard],
-        sessions: &KeptSessions,
-        limits: MostWaiting,
+        sessions: &SessionsSnapshot,
+        limits: BacklogQuota,
         (known, until): (Revision, Instant),
     ) -> (u64, Passed) {
         let held: Vec<_> = shards.iter().map(Shard::held).collect();
@@ -201,8 +201,8 @@ impl Queue {
     }
 
     /// Whether it is still what was counted. A session that has lost messages has another epoch.
-    fn is_of(&self, absentee: &Absentee) -> bool {
-        let is_there = |(next, part): (&MessageNumber, &Part)| *next == part.next;
+    fn is_of(&self, absentee: &OfflineSession) -> bool {
+        let is_there = |(next, part): (&Offset, &Part)| *next == part.next;
         let same_length = self.parts.len() == absentee.need.next.len();
         let is_where_it_was = || absentee.need.next.iter().zip(&self.parts).all(is_there);
         same_length && (self.epoch == absentee.epoch || is_where_it_was())
@@ -212,10 +212,10 @@ impl Queue {
     async fn bound(
         &mut self,
         shards: &[Shard],
-        absentee: &Absentee,
-        limits: MostWaiting,
+        absentee: &OfflineSession,
+        limits: BacklogQuota,
         (known, until): (Revision, Instant),
-    ) -> Result<(u64, Vec<(u8, MessageNumber)>), StoreError> {
+    ) -> Result<(u64, Vec<(u8, Offset)>), StoreError> {
         if !self.is_of(absentee) {
             self.parts = absentee
                 .need
@@ -226,7 +226,7 @@ impl Queue {
                 .collect();
         }
         self.epoch = absentee.epoch;
-        let mut wanted = Wanted::since(&absentee.need.filters);
+        let mut wanted = FilterSet::since(&absentee.need.filters);
         for ((shard, part), next) in shards.iter().zip(&mut self.parts).zip(&absentee.need.next) {
             part.follow(*next, shard.free_before());
             while part.counted < shard.end() && Instant::now() < until {
@@ -264,7 +264,7 @@ impl Queue {
         ))
     }
 
-    fn is_too_much(&self, limits: MostWaiting) -> bool {
+    fn is_too_much(&self, limits: BacklogQuota) -> bool {
         let (messages, bytes) = self.sum();
         limits.messages.is_some_and(|most| messages > most)
             || limits.bytes.is_some_and(|most| bytes > most)
@@ -277,7 +277,7 @@ impl Queue {
     }
 
     /// How many of each shard may have to go, of those that are looked at together.
-    fn most_to_drop(&self, limits: MostWaiting) -> usize {
+    fn most_to_drop(&self, limits: BacklogQuota) -> usize {
         let (messages, bytes) = self.sum();
         let is_too_large = limits.bytes.is_some_and(|most| bytes > most);
         let spare = limits.messages.unwrap_or(u64::MAX);
@@ -288,7 +288,7 @@ impl Queue {
     }
 
     /// Says how many. Of a shard of which not all is known, nothing goes that is newer than what is.
-    fn drop_oldest(&mut self, heads: &[Head], limits: MostWaiting) -> u64 {
+    fn drop_oldest(&mut self, heads: &[Head], limits: BacklogQuota) -> u64 {
         let unknown = heads.iter().filter(|head| !head.is_all);
         let known_until: Option<Timestamp> = unknown
             .map(|head| {
@@ -301,7 +301,7 @@ impl Queue {
             let waiting = head.waiting.iter();
             waiting.map(move |it| (*it, shard))
         });
-        let mut oldest: Vec<(Waiting, usize)> = oldest.collect();
+        let mut oldest: Vec<(BacklogMessage, usize)> = oldest.collect();
         oldest.sort_unstable();
         let mut dropped = 0;
         for (waiting, shard) in oldest {
@@ -320,7 +320,7 @@ impl Queue {
 }
 
 impl Part {
-    fn begin(next: MessageNumber) -> Self {
+    fn begin(next: Offset) -> Self {
         Self {
             next,
             counted: next,
@@ -329,7 +329,7 @@ impl Part {
     }
 
     /// The session is at `next`, and the log has nothing before `free` any more.
-    fn follow(&mut self, next: MessageNumber, free: MessageNumber) {
+    fn follow(&mut self, next: Offset, free: Offset) {
         if free > self.next.max(next) {
             // Nobody knows how many it has lost.
             *self = Self::begin(free);
@@ -338,7 +338,7 @@ impl Part {
         self.counted = self.counted.max(next);
     }
 
-    fn add(&mut self, waiting: &[Waiting], counted: MessageNumber) {
+    fn add(&mut self, waiting: &[BacklogMessage], counted: Offset) {
         self.messages += waiting.len() as u64;
         self.bytes += waiting.iter().map(|it| it.bytes).sum::<u64>();
         self.counted = counted;
@@ -347,14 +347,14 @@ impl Part {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::state::Need;
+    use quorate_model::state::RetentionNeed;
 
     use super::*;
 
-    fn waiting(time: u64, number: u64) -> Waiting {
-        Waiting {
+    fn waiting(time: u64, number: u64) -> BacklogMessage {
+        BacklogMessage {
             time: Timestamp::new(time),
-            number: MessageNumber::new(number),
+            number: Offset::new(number),
             bytes: 10,
         }
     }
@@ -386,7 +386,7 @@ mod tests {
             all(vec![waiting(1, 5), waiting(2, 8), waiting(9, 9)]),
             all(vec![waiting(3, 1), waiting(4, 2), waiting(5, 3)]),
         ];
-        let by_count = MostWaiting {
+        let by_count = BacklogQuota {
             messages: Some(2),
             bytes: None,
         };
@@ -394,7 +394,7 @@ mod tests {
         assert_eq!(bounded.drop_oldest(&heads, by_count), 4);
         assert_eq!(next(&bounded), [9, 3]);
         assert!(!bounded.is_too_much(by_count));
-        let by_size = MostWaiting {
+        let by_size = BacklogQuota {
             messages: Some(100),
             bytes: Some(45),
         };
@@ -415,7 +415,7 @@ mod tests {
                 is_all: true,
             },
         ];
-        let limits = MostWaiting {
+        let limits = BacklogQuota {
             messages: Some(1),
             bytes: None,
         };
@@ -426,16 +426,16 @@ mod tests {
 
     #[test]
     fn what_was_counted_is_not_counted_again_after_a_drop() {
-        let absentee = |epoch, next: [u64; 2]| Absentee {
+        let absentee = |epoch, next: [u64; 2]| OfflineSession {
             client: ClientId::new("a").unwrap(),
             epoch: Epoch::new(Revision::new(epoch)),
-            need: Need {
-                next: next.map(MessageNumber::new).to_vec(),
+            need: RetentionNeed {
+                next: next.map(Offset::new).to_vec(),
                 filters: Vec::new(),
             },
         };
         let mut queue = queue(3);
-        queue.parts[0].next = MessageNumber::new(7);
+        queue.parts[0].next = Offset::new(7);
         assert!(queue.is_of(&absentee(5, [7, 0])));
         // It has been back.
         assert!(!queue.is_of(&absentee(5, [9, 0])));
@@ -445,7 +445,7 @@ mod tests {
 
     #[test]
     fn what_the_log_has_let_go_of_is_counted_anew() {
-        let at = MessageNumber::new;
+        let at = Offset::new;
         let mut part = Part::begin(at(3));
         part.add(&[waiting(1, 4), waiting(1, 6)], at(9));
         part.follow(at(4), at(2));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::FullDisk;
 
-use crate::api::control::Control;
+use crate::api::control::ControlService;
 use crate::metrics::Role;
 
 const LOOK: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ const UNANSWERED: u32 = 5;
 
 /// Has the cluster forget what a core has said that is gone: nobody else would, and the others have
 /// room. If it comes back, it says so again. Runs as long as the life does.
-pub(crate) async fn forget_the_silent(control: Arc<Control>) {
+pub(crate) async fn forget_the_silent(control: Arc<ControlService>) {
     let mut unanswered = BTreeMap::<NodeId, u32>::new();
     loop {
         tokio::time::sleep(LOOK).await;
@@ -50,7 +50,7 @@ pub(crate) async fn forget_the_silent(control: Arc<Control>) {
 }
 
 /// Runs as long as the life does.
-pub(crate) async fn watch(control: Arc<Control>) {
+pub(crate) async fn watch(control: Arc<ControlService>) {
     let Some(least) = control.core.config().min_free_disk else {
         return;
     };

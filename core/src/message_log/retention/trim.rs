@@ -6,18 +6,18 @@ use std::time::Duration;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_model::ids::{Epoch, MessageNumber, NodeId, Revision, SessionId, Timestamp};
+use quorate_model::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use quorate_model::mutant::Mutant;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
-use quorate_model::state::{KeptSessions, Straggler};
+use quorate_model::state::{LaggingSession, SessionsSnapshot};
 use quorate_raft_store::StoreError;
 use tokio::time::Instant;
 
-use crate::api::control::Control;
+use crate::api::control::ControlService;
 use crate::config::millis;
 use crate::message_log::retention::cursor_advance;
-use crate::message_log::{Holdings, Shard, Wanted};
+use crate::message_log::{FilterSet, Shard, ShardStats};
 use crate::metrics::Role;
 
 const LOOK: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ const MOST_SETTLED: usize = 100_000;
 const SAID_AGAIN: Duration = Duration::from_secs(60);
 
 /// Runs as long as the life does.
-pub(crate) async fn run(control: Arc<Control>, shard: Shard) {
+pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     let config = control.core.config();
     let (max_age, Some(limit_bytes)) = (config.max_message_age, config.max_log_bytes) else {
         return;
@@ -103,15 +103,15 @@ pub(crate) async fn run(control: Arc<Control>, shard: Shard) {
 
 /// Sessions that are known to want the message that they have come to, for as long as nobody has
 /// claimed them.
-type Settled = BTreeMap<ClientId, (Epoch, MessageNumber)>;
+type Settled = BTreeMap<ClientId, (Epoch, Offset)>;
 
 /// Has the sessions of clients that are away go past what they do not want, so that it is not kept
 /// for them.
 async fn pass_over(
-    control: &Control,
+    control: &ControlService,
     shard: &Shard,
-    needs: &(KeptSessions, Revision),
-    end: MessageNumber,
+    needs: &(SessionsSnapshot, Revision),
+    end: Offset,
     settled: &mut Settled,
 ) -> Result<(), StoreError> {
     let (sessions, known) = needs;
@@ -119,14 +119,14 @@ async fn pass_over(
     let behind = sessions.far_behind(shard.number, end, (FAR_BEHIND, MOST_ASKED), is_open);
     let until = Instant::now() + SEARCH;
     let mut passed = Vec::new();
-    for Straggler {
+    for LaggingSession {
         client,
         epoch,
         next,
         filters,
     } in behind
     {
-        let mut wanted = Wanted::new(filters.iter().map(|(filter, _)| filter));
+        let mut wanted = FilterSet::new(filters.iter().map(|(filter, _)| filter));
         let found = shard.search(next, *known, &mut wanted, until).await?;
         let first = found.messages().next().map(|message| message.number);
         let wanted_from = first.unwrap_or(found.next).min(end);
@@ -149,25 +149,25 @@ async fn pass_over(
 /// What the cluster still needs of a shard.
 struct Needs {
     /// The first message that a session may need.
-    slowest: Option<MessageNumber>,
+    slowest: Option<Offset>,
     sessions: BTreeSet<SessionId>,
     members: BTreeSet<NodeId>,
 }
 
 impl Needs {
-    fn first_needed(&self, holdings: &Holdings) -> MessageNumber {
+    fn first_needed(&self, holdings: &ShardStats) -> Offset {
         let needed = self.slowest.unwrap_or(holdings.end);
         needed.min(holdings.end).max(holdings.free)
     }
 
     /// All before it goes, needed or not.
-    fn free_before(&self, holdings: &Holdings) -> MessageNumber {
+    fn free_before(&self, holdings: &ShardStats) -> Offset {
         let needed = self.first_needed(holdings);
         needed.max(holdings.first_within).max(holdings.first_young)
     }
 
     /// Whether a session may lose messages.
-    fn is_cut_short(&self, holdings: &Holdings) -> bool {
+    fn is_cut_short(&self, holdings: &ShardStats) -> bool {
         self.free_before(holdings) > self.first_needed(holdings)
     }
 }
@@ -184,9 +184,9 @@ impl Lost {
     /// If all messages before that one go.
     async fn count(
         shard: &Shard,
-        sessions: &KeptSessions,
+        sessions: &SessionsSnapshot,
         known: Revision,
-        before: MessageNumber,
+        before: Offset,
     ) -> Self {
         let (mut lost, until) = (Self::default(), Instant::now() + COUNT);
         let behind = sessions.before(shard.number, before, MOST_ASKED);
@@ -194,7 +194,7 @@ impl Lost {
             let from = straggler.next.max(shard.free_before());
             let most = usize::try_from(before.get().saturating_sub(from.get()));
             let bounds = (most.unwrap_or(usize::MAX), until);
-            let mut wanted = Wanted::since(&straggler.filters);
+            let mut wanted = FilterSet::since(&straggler.filters);
             let Ok((waiting, _)) = shard.count(from, known, &mut wanted, bounds).await else {
                 break;
             };
@@ -227,7 +227,7 @@ impl Lost {
 const MOST_ENDED: usize = 100_000;
 
 /// What there is to be let go of, if anything.
-fn free(holdings: &Holdings, needs: &Needs) -> Option<Command> {
+fn free(holdings: &ShardStats, needs: &Needs) -> Option<Command> {
     let before = needs.free_before(holdings);
     let nodes = holdings.nodes.iter().copied();
     let gone: Vec<NodeId> = nodes.filter(|node| !needs.members.contains(node)).collect();
@@ -248,13 +248,13 @@ fn free(holdings: &Holdings, needs: &Needs) -> Option<Command> {
 mod tests {
     use super::*;
 
-    fn holdings(free: u64, end: u64, first_within: u64) -> Holdings {
-        let [free, end, first_within] = [free, end, first_within].map(MessageNumber::new);
-        Holdings {
+    fn holdings(free: u64, end: u64, first_within: u64) -> ShardStats {
+        let [free, end, first_within] = [free, end, first_within].map(Offset::new);
+        ShardStats {
             free,
             end,
             first_within,
-            first_young: MessageNumber::default(),
+            first_young: Offset::default(),
             nodes: vec![NodeId::new(1), NodeId::new(2)],
             publishers: [5, 6].map(SessionId::new).into(),
         }
@@ -262,13 +262,13 @@ mod tests {
 
     fn needs(slowest: Option<u64>) -> Needs {
         Needs {
-            slowest: slowest.map(MessageNumber::new),
+            slowest: slowest.map(Offset::new),
             sessions: [5, 6].map(SessionId::new).into(),
             members: [1, 2, 3].map(NodeId::new).into(),
         }
     }
 
-    fn freed_before(holdings: &Holdings, needs: &Needs) -> Option<u64> {
+    fn freed_before(holdings: &ShardStats, needs: &Needs) -> Option<u64> {
         match free(holdings, needs)? {
             Command::FreeMessages { before, .. } => Some(before.get()),
             other => panic!("{other:?}"),
@@ -283,8 +283,8 @@ mod tests {
         // One that has known the log longer than this core does.
         assert_eq!(freed_before(&log, &needs(Some(200))), Some(100));
         assert_eq!(freed_before(&log, &needs(None)), Some(100));
-        let log_of_old = Holdings {
-            first_young: MessageNumber::new(20),
+        let log_of_old = ShardStats {
+            first_young: Offset::new(20),
             ..holdings(3, 100, 0)
         };
         assert_eq!(freed_before(&log_of_old, &needs(Some(7))), Some(20));
@@ -302,7 +302,7 @@ mod tests {
         left.sessions.remove(&SessionId::new(5));
         let command = free(&holdings(3, 100, 0), &left);
         let expected = Command::FreeMessages {
-            before: MessageNumber::new(3),
+            before: Offset::new(3),
             gone: vec![NodeId::new(2)],
             ended: vec![SessionId::new(5)],
         };

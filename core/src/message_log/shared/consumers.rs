@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_model::ids::{MessageNumber, NodeId};
-use quorate_model::message_log::{Content, Found, Take};
+use quorate_model::ids::{NodeId, Offset};
+use quorate_model::message_log::{FetchedMessage, GroupFetchRequest, Record};
 use tokio::time::Instant;
 
 /// A node that holds no messages loses its keys after this long without a poll.
@@ -19,7 +19,7 @@ const CONSUMER_EXPIRY: Duration = Duration::from_secs(2);
 pub(crate) struct Consumers {
     last_poll: BTreeMap<NodeId, Instant>,
     /// All of a node's messages before its cursor have been dispatched.
-    cursors: BTreeMap<NodeId, MessageNumber>,
+    cursors: BTreeMap<NodeId, Offset>,
 }
 
 impl Consumers {
@@ -45,33 +45,37 @@ impl Consumers {
         }
     }
 
-    pub(crate) fn cursor(&self, node: NodeId) -> MessageNumber {
+    pub(crate) fn cursor(&self, node: NodeId) -> Offset {
         self.cursors.get(&node).copied().unwrap_or_default()
     }
 
-    pub(crate) fn max_cursor(&self) -> MessageNumber {
+    pub(crate) fn max_cursor(&self) -> Offset {
         self.cursors.values().max().copied().unwrap_or_default()
     }
 
     /// Whether the polling node may have the message. A node that is not a consumer takes any.
-    pub(crate) fn is_assigned(&self, take: &Take, message: &Found<'_>) -> bool {
+    pub(crate) fn is_assigned(
+        &self,
+        take: &GroupFetchRequest,
+        message: &FetchedMessage<'_>,
+    ) -> bool {
         let is_consumer = self.last_poll.contains_key(&take.by.node);
         let Some(affinity) = take.wish.affinity.filter(|_| is_consumer) else {
             return true;
         };
-        let publisher = Content::read(message.rest).and_then(|content| content.publisher);
+        let publisher = Record::read(message.rest).and_then(|content| content.publisher);
         let key = affinity.key(take.wish.group.as_str(), message.topic, publisher);
         key.node(self.last_poll.keys().copied()) == Some(take.by.node)
     }
 
     /// Records a scan up to `end`. Returns an offset before which every message is dispatched.
-    pub(crate) fn advance(&mut self, node: NodeId, end: MessageNumber) -> MessageNumber {
+    pub(crate) fn advance(&mut self, node: NodeId, end: Offset) -> Offset {
         if !self.last_poll.contains_key(&node) {
             return end;
         }
         self.cursors.insert(node, end);
         let cursors = self.last_poll.keys().map(|node| self.cursor(*node));
-        cursors.fold(end, MessageNumber::min)
+        cursors.fold(end, Offset::min)
     }
 }
 
@@ -82,7 +86,7 @@ mod tests {
     #[test]
     fn silent_node_expires_unless_busy() {
         let [active, silent] = [1, 2].map(NodeId::new);
-        let (start, end) = (MessageNumber::default(), MessageNumber::new(9));
+        let (start, end) = (Offset::default(), Offset::new(9));
         let now = Instant::now();
         let later = now + CONSUMER_EXPIRY;
         let mut consumers = Consumers::default();

@@ -10,13 +10,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_model::ids::{Incarnation, MessageNumber, NodeId, Origin, Revision};
-use quorate_model::message_log::{Portion, PortionWriter, Take};
-use quorate_model::state::GroupStand;
+use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision};
+use quorate_model::message_log::{GroupFetchRequest, MessageBatch, MessageBatchWriter};
+use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 
-use crate::message_log::filter_set::Wanted;
+use crate::message_log::filter_set::FilterSet;
 use crate::message_log::shared::consumers::Consumers;
 
 /// When so many others of the group were dealt since, and it has taken so long, a message is somebody
@@ -30,8 +30,8 @@ const TOO_MANY: u64 = 250_000;
 const STUCK: u64 = 500_000;
 
 /// The messages of one group.
-pub(crate) struct Deck {
-    wanted: Wanted,
+pub(crate) struct GroupDeliveryState {
+    wanted: FilterSet,
     since: Revision,
     /// The last question of each node.
     asked: BTreeMap<NodeId, (Incarnation, u64)>,
@@ -40,39 +40,39 @@ pub(crate) struct Deck {
     /// Who has said what it has.
     heard: BTreeSet<NodeId>,
     /// The last leader may have dealt those before it.
-    inherited: MessageNumber,
+    inherited: Offset,
     /// Every message before this offset has been dispatched.
-    next: MessageNumber,
+    next: Offset,
     consumers: Consumers,
-    taken: BTreeMap<MessageNumber, Origin>,
-    back: BTreeSet<MessageNumber>,
+    taken: BTreeMap<Offset, Origin>,
+    back: BTreeSet<Offset>,
     /// Done all the same, from `next` on.
-    done: BTreeSet<MessageNumber>,
+    done: BTreeSet<Offset>,
     /// How many were dealt.
     count: u64,
     first: First,
     /// Those before it were taken from whoever had them for long.
-    recalled: MessageNumber,
+    recalled: Offset,
     /// The cluster knows that all before it are done.
-    pub(crate) noted: MessageNumber,
+    pub(crate) noted: Offset,
     /// Something was dealt since then, or was not done by then.
     is_noteworthy: bool,
 }
 
 /// The first message that is not done.
 struct First {
-    number: MessageNumber,
+    number: Offset,
     /// How many were dealt when it became that.
     count: u64,
     /// Since then, or since it was taken from somebody: when that was, how many there were, and where
     /// the others began.
     since: Instant,
     count_since: u64,
-    next: MessageNumber,
+    next: Offset,
 }
 
 impl First {
-    fn new(number: MessageNumber, next: MessageNumber, count: u64) -> Self {
+    fn new(number: Offset, next: Offset, count: u64) -> Self {
         Self {
             number,
             count,
@@ -92,15 +92,15 @@ impl First {
     }
 }
 
-impl Deck {
-    pub(crate) fn new(group: &TopicFilter, stand: &GroupStand, opens: Option<Instant>) -> Self {
+impl GroupDeliveryState {
+    pub(crate) fn new(group: &TopicFilter, stand: &GroupCursor, opens: Option<Instant>) -> Self {
         Self {
-            wanted: Wanted::new(&[group.unshared()]),
+            wanted: FilterSet::new(&[group.unshared()]),
             since: stand.since,
             asked: BTreeMap::new(),
             opens,
             heard: BTreeSet::new(),
-            inherited: MessageNumber::default(),
+            inherited: Offset::default(),
             next: stand.next,
             consumers: Consumers::default(),
             taken: BTreeMap::new(),
@@ -108,7 +108,7 @@ impl Deck {
             done: BTreeSet::new(),
             count: 0,
             first: First::new(stand.next, stand.next, 0),
-            recalled: MessageNumber::default(),
+            recalled: Offset::default(),
             noted: stand.next,
             is_noteworthy: false,
         }
@@ -116,7 +116,7 @@ impl Deck {
 
     /// Whether the node has not asked again since: then it does not wait for the answer, and would
     /// never say what became of the messages in it.
-    pub(crate) fn is_latest(&mut self, take: &Take) -> bool {
+    pub(crate) fn is_latest(&mut self, take: &GroupFetchRequest) -> bool {
         let asked = (take.by.incarnation, take.wish.number);
         let latest = self.asked.entry(take.by.node).or_insert(asked);
         *latest = asked.max(*latest);
@@ -125,7 +125,7 @@ impl Deck {
 
     /// What a node says of its messages, `end` being after the last one that there is. Returns whether
     /// it has let go of any.
-    pub(crate) fn hear(&mut self, take: &Take, end: MessageNumber) -> bool {
+    pub(crate) fn hear(&mut self, take: &GroupFetchRequest, end: Offset) -> bool {
         for number in take.wish.done.iter().filter(|number| **number < end) {
             self.taken.remove(number);
             self.back.remove(number);
@@ -135,7 +135,7 @@ impl Deck {
         }
         let by = take.by;
         let held = take.wish.held.iter().filter(|number| **number < end);
-        let held: BTreeSet<MessageNumber> = held.copied().collect();
+        let held: BTreeSet<Offset> = held.copied().collect();
         let has_lost = self.take_back(|number, of| of.node == by.node && !held.contains(&number));
         for number in held {
             if number < self.recalled {
@@ -166,7 +166,7 @@ impl Deck {
         self.take_back(|_, by| is_gone(by))
     }
 
-    fn take_back(&mut self, is_lost: impl Fn(MessageNumber, Origin) -> bool) -> bool {
+    fn take_back(&mut self, is_lost: impl Fn(Offset, Origin) -> bool) -> bool {
         let before = self.taken.len();
         let (taken, back) = (&mut self.taken, &mut self.back);
         taken.retain(|number, by| {
@@ -179,11 +179,7 @@ impl Deck {
 
     /// Whether it deals: not before all have said what they have. `end` is after the last message that
     /// there is, and `may_have` the nodes that may have some.
-    pub(crate) fn is_open(
-        &mut self,
-        end: MessageNumber,
-        may_have: impl FnOnce() -> Vec<NodeId>,
-    ) -> bool {
+    pub(crate) fn is_open(&mut self, end: Offset, may_have: impl FnOnce() -> Vec<NodeId>) -> bool {
         let Some(opens) = self.opens else {
             return true;
         };
@@ -198,7 +194,7 @@ impl Deck {
 
     /// Where to scan for the polling node, and whether the scan is for redeliveries. `None` while
     /// the group is too far ahead of its oldest unacknowledged message.
-    pub(crate) fn scan_start(&mut self, take: &Take) -> Option<(MessageNumber, bool)> {
+    pub(crate) fn scan_start(&mut self, take: &GroupFetchRequest) -> Option<(Offset, bool)> {
         let is_busy = |node| self.taken.values().any(|holder| holder.node == node);
         self.consumers.expire(Instant::now(), is_busy);
         Some(match self.look_from(&take.wish.held)? {
@@ -209,7 +205,7 @@ impl Deck {
 
     /// From where on to look for messages for a node that has those, and whether they have come back.
     /// None if others have too many.
-    fn look_from(&mut self, held: &[MessageNumber]) -> Option<(MessageNumber, bool)> {
+    fn look_from(&mut self, held: &[Offset]) -> Option<(Offset, bool)> {
         let end = self.end();
         // A stalled consumer holds `next` back, but its messages must still become overdue.
         let scanned = self.next.max(self.consumers.max_cursor());
@@ -236,18 +232,23 @@ impl Deck {
     }
 
     /// Whether somebody may have had the messages there.
-    pub(crate) fn is_again(&self, (from, is_back): (MessageNumber, bool)) -> bool {
+    pub(crate) fn is_again(&self, (from, is_back): (Offset, bool)) -> bool {
         is_back || from < self.inherited
     }
 
-    pub(crate) const fn wanted(&mut self) -> &mut Wanted {
+    pub(crate) const fn wanted(&mut self) -> &mut FilterSet {
         &mut self.wanted
     }
 
     /// Gives a node as many of the messages as it has room for. `found` is what there is from there
     /// on.
-    pub(crate) fn deal(&mut self, found: &Portion, is_back: bool, take: &Take) -> Portion {
-        let mut dealt = PortionWriter::default();
+    pub(crate) fn deal(
+        &mut self,
+        found: &MessageBatch,
+        is_back: bool,
+        take: &GroupFetchRequest,
+    ) -> MessageBatch {
+        let mut dealt = MessageBatchWriter::default();
         let (mut count, mut end) = (0, found.next);
         for message in found.messages() {
             let number = message.number;
@@ -293,7 +294,7 @@ impl Deck {
     }
 
     /// How far the group is, if the cluster should know. It need not for a group that nothing comes for.
-    pub(crate) fn news(&mut self) -> Option<MessageNumber> {
+    pub(crate) fn news(&mut self) -> Option<Offset> {
         let end = self.end();
         let is_news = self.is_noteworthy && end > self.noted;
         if is_news {
@@ -314,10 +315,10 @@ impl Deck {
     }
 
     /// All before it are done.
-    pub(crate) fn end(&self) -> MessageNumber {
+    pub(crate) fn end(&self) -> Offset {
         let taken = self.taken.keys().next();
         let open = taken.into_iter().chain(self.back.first());
-        open.copied().fold(self.next, MessageNumber::min)
+        open.copied().fold(self.next, Offset::min)
     }
 }
 
@@ -326,26 +327,29 @@ mod tests {
     use std::sync::Arc;
 
     use quorate_model::ids::Timestamp;
-    use quorate_model::message_log::{Content, Found, GroupWish};
+    use quorate_model::message_log::{FetchedMessage, GroupFetch, Record};
     use quorate_model::retained::QoS;
     use quorate_model::routing::affinity::{Affinity, RoutingKey};
-    use quorate_model::stable_hash::ClientMark;
+    use quorate_model::stable_hash::ClientHash;
 
     use super::*;
-    use crate::message_log::shared::dispatcher::Dealer;
+    use crate::message_log::shared::dispatcher::SharedDispatcher;
 
     const GROUP: &str = "$share/g/t";
-    const FAR: MessageNumber = MessageNumber::new(1_000_000);
+    const FAR: Offset = Offset::new(1_000_000);
 
-    fn number(number: u64) -> MessageNumber {
-        MessageNumber::new(number)
+    fn number(number: u64) -> Offset {
+        Offset::new(number)
     }
 
     /// Of a group that begins with the entry 3.
-    fn deck(known: u64) -> Deck {
-        let (dealer, group) = (Dealer::default(), TopicFilter::new(GROUP).unwrap());
+    fn deck(known: u64) -> GroupDeliveryState {
+        let (dealer, group) = (
+            SharedDispatcher::default(),
+            TopicFilter::new(GROUP).unwrap(),
+        );
         dealer.lead(1, Revision::new(known));
-        let stand = GroupStand {
+        let stand = GroupCursor {
             since: Revision::new(3),
             next: number(0),
         };
@@ -355,14 +359,14 @@ mod tests {
         Arc::into_inner(deck).unwrap().into_inner()
     }
 
-    fn take(node: u64, held: &[u64], done: &[u64], room: u32) -> Take {
+    fn take(node: u64, held: &[u64], done: &[u64], room: u32) -> GroupFetchRequest {
         let numbers = |all: &[u64]| all.iter().copied().map(number).collect();
-        Take {
+        GroupFetchRequest {
             by: Origin {
                 node: NodeId::new(node),
                 incarnation: Incarnation::new(1),
             },
-            wish: GroupWish {
+            wish: GroupFetch {
                 shard: 0,
                 group: TopicFilter::new(GROUP).unwrap(),
                 known: Revision::default(),
@@ -377,22 +381,22 @@ mod tests {
     }
 
     /// The log has so many messages, each third of them older than the group.
-    fn ask(deck: &mut Deck, take: &Take, end: u64) -> Vec<u64> {
+    fn ask(deck: &mut GroupDeliveryState, take: &GroupFetchRequest, end: u64) -> Vec<u64> {
         deck.hear(take, number(end));
         let Some((from, is_back)) = deck.scan_start(take) else {
             return Vec::new();
         };
-        let mut found = PortionWriter::default();
+        let mut found = MessageBatchWriter::default();
         for at in from.get()..end {
-            let content = Content {
+            let content = Record {
                 qos: QoS::AtLeastOnce,
                 retain: false,
-                publisher: Some(ClientMark(at)),
+                publisher: Some(ClientHash(at)),
                 expires: None,
                 properties: b"",
                 payload: b"",
             };
-            found.add(&Found {
+            found.add(&FetchedMessage {
                 number: number(at),
                 view: Revision::new(if at % 3 == 0 { 2 } else { 4 }),
                 time: Timestamp::default(),
@@ -481,7 +485,7 @@ mod tests {
         let mut deck = deck(2);
         assert_eq!(ask(&mut deck, &take(1, &[], &[], 1), 10), [1]);
         deck.hear(&take(1, &[], &[], 0), FAR);
-        let nothing = Portion::nothing(number(6));
+        let nothing = MessageBatch::nothing(number(6));
         deck.deal(&nothing, true, &take(1, &[], &[], 9));
         assert_eq!(deck.look_from(&[]), Some((number(2), false)));
     }
@@ -525,14 +529,14 @@ mod tests {
         assert_eq!(ask(&mut deck, &take(3, &[], &[], 9), 2), [0; 0]);
     }
 
-    fn keyed(node: u64, held: &[u64], done: &[u64]) -> Take {
+    fn keyed(node: u64, held: &[u64], done: &[u64]) -> GroupFetchRequest {
         let mut take = take(node, held, done, 99);
         take.wish.affinity = Some(Affinity::Publisher);
         take
     }
 
     /// A group with consumers 1 and 2, and the share of each among the first 40 messages.
-    fn partitioned() -> (Deck, [Vec<u64>; 2]) {
+    fn partitioned() -> (GroupDeliveryState, [Vec<u64>; 2]) {
         let mut deck = deck(2);
         let nodes = [1, 2].map(NodeId::new);
         let shares = nodes.map(|node| {

@@ -6,21 +6,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_model::ids::Revision;
-use quorate_model::state::GroupStand;
+use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::message_log::shared::delivery_state::Deck;
+use crate::message_log::shared::delivery_state::GroupDeliveryState;
 
 /// How long a new leader waits for nodes to say what they have had from the last one.
 const HEARING: Duration = Duration::from_secs(3);
 
-pub(crate) type SharedDeck = Arc<tokio::sync::Mutex<Deck>>;
+pub(crate) type DeliveryStateHandle = Arc<tokio::sync::Mutex<GroupDeliveryState>>;
 
 /// The groups of one shard.
 #[derive(Default)]
-pub(crate) struct Dealer {
+pub(crate) struct SharedDispatcher {
     term: Mutex<Option<Term>>,
     /// Something has come back that others may have.
     pub(crate) has_back: Notify,
@@ -31,10 +31,10 @@ struct Term {
     begun: Instant,
     /// Groups that began later were nobody else's.
     known: Revision,
-    decks: BTreeMap<TopicFilter, SharedDeck>,
+    decks: BTreeMap<TopicFilter, DeliveryStateHandle>,
 }
 
-impl Dealer {
+impl SharedDispatcher {
     /// Whether this core is known to lead in that term.
     pub(crate) fn leads(&self, number: u64) -> bool {
         let term = self.lock();
@@ -60,19 +60,21 @@ impl Dealer {
         &self,
         number: u64,
         group: &TopicFilter,
-        stand: &GroupStand,
-    ) -> Option<SharedDeck> {
+        stand: &GroupCursor,
+    ) -> Option<DeliveryStateHandle> {
         let mut term = self.lock();
         let term = term.as_mut().filter(|term| term.number == number)?;
         let (begun, known) = (term.begun, term.known);
         let deck = term.decks.entry(group.clone()).or_insert_with(|| {
             let opens = (stand.since <= known).then(|| begun + HEARING);
-            Arc::new(tokio::sync::Mutex::new(Deck::new(group, stand, opens)))
+            Arc::new(tokio::sync::Mutex::new(GroupDeliveryState::new(
+                group, stand, opens,
+            )))
         });
         Some(Arc::clone(deck))
     }
 
-    pub(crate) fn decks(&self) -> Vec<(TopicFilter, SharedDeck)> {
+    pub(crate) fn decks(&self) -> Vec<(TopicFilter, DeliveryStateHandle)> {
         let term = self.lock();
         let decks = term.iter().flat_map(|term| &term.decks);
         decks

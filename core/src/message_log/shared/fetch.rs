@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_model::ids::{MessageNumber, NodeId, Origin};
-use quorate_model::message_log::{Dealt, LogAnswer, LogRequest, Portion, Take};
+use quorate_model::ids::{NodeId, Offset, Origin};
+use quorate_model::message_log::{
+    Assignment, GroupFetchRequest, LogRequest, LogResponse, MessageBatch,
+};
 use quorate_model::mutant::Mutant;
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::session::client_id::ClientId;
@@ -15,9 +17,9 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_transport::Service;
 use tokio::time::Instant;
 
-use crate::api::control::Control;
+use crate::api::control::ControlService;
 use crate::message_log::server::{HOLD, SEARCH, unreadable};
-use crate::message_log::{Deck, Shard, SharedDeck};
+use crate::message_log::{DeliveryStateHandle, GroupDeliveryState, Shard};
 
 /// How long another core may take: it holds a question back when there is no news.
 const RELAY: Duration = Duration::from_millis(800);
@@ -39,16 +41,16 @@ const NOTED_BYTES: usize = 1 << 20;
 /// What there is for the members that a group has at a node. `is_passed_on` if another core could not
 /// say.
 pub(crate) async fn take(
-    control: &Control,
+    control: &ControlService,
     shard: &Shard,
-    take: Take,
+    take: GroupFetchRequest,
     is_passed_on: bool,
-) -> Result<LogAnswer, FeedRefusal> {
+) -> Result<LogResponse, FeedRefusal> {
     if let Some(term) = shard.replica.led_term() {
         confirm(shard).await?;
         return deal(control, shard, term, &take)
             .await
-            .map(LogAnswer::Dealt);
+            .map(LogResponse::Dealt);
     }
     let nobody = || undecided("no core is known to lead the shard");
     let leader = shard.replica.group().leader().filter(|_| !is_passed_on);
@@ -60,7 +62,7 @@ pub(crate) async fn take(
         answer = answer => answer.map_err(undecided)?,
         () = shard.replica.group().another_leads(leader) => return Err(nobody()),
     };
-    LogAnswer::decode(&answer).map_err(undecided)
+    LogResponse::decode(&answer).map_err(undecided)
 }
 
 /// It may have been voted out, or know less than nodes have got from the leader before.
@@ -73,11 +75,11 @@ async fn confirm(shard: &Shard) -> Result<(), FeedRefusal> {
 }
 
 async fn deal(
-    control: &Control,
+    control: &ControlService,
     shard: &Shard,
     term: u64,
-    take: &Take,
-) -> Result<Dealt, FeedRefusal> {
+    take: &GroupFetchRequest,
+) -> Result<Assignment, FeedRefusal> {
     let until = Instant::now() + HOLD;
     let (mut written, mut known) = (shard.replica.watch_applied(), control.core.watch_applied());
     let is_known = known.wait_for(|applied| *applied > take.wish.known.get());
@@ -115,10 +117,10 @@ async fn deal(
         let is_again = from.is_some_and(|from| deck.is_again(from));
         let portion = match from {
             Some(from) => pick(control, shard, &mut deck, from, take).await?,
-            None => Portion::default(),
+            None => MessageBatch::default(),
         };
         if !may_deal || !portion.is_empty() || Instant::now() >= until {
-            return Ok(Dealt {
+            return Ok(Assignment {
                 dealer: term,
                 noted: deck.noted,
                 is_again,
@@ -148,11 +150,11 @@ async fn deal(
 }
 
 async fn deck(
-    control: &Control,
+    control: &ControlService,
     shard: &Shard,
     term: u64,
     group: &TopicFilter,
-) -> Result<SharedDeck, FeedRefusal> {
+) -> Result<DeliveryStateHandle, FeedRefusal> {
     lead(control, shard, term).await?;
     let stand = control
         .core
@@ -166,7 +168,7 @@ async fn deck(
 
 /// Begins a term, in which nodes have some time to say what they have. What the last leader has noted is
 /// known then.
-async fn lead(control: &Control, shard: &Shard, term: u64) -> Result<(), FeedRefusal> {
+async fn lead(control: &ControlService, shard: &Shard, term: u64) -> Result<(), FeedRefusal> {
     if !shard.dealer.leads(term) {
         confirm(shard).await?;
         let known = control.core.read_within(CONFIRM, |_| ()).await;
@@ -176,7 +178,7 @@ async fn lead(control: &Control, shard: &Shard, term: u64) -> Result<(), FeedRef
 }
 
 /// The nodes that have subscribers in the group.
-fn members_of(control: &Control, group: &TopicFilter) -> Vec<NodeId> {
+fn members_of(control: &ControlService, group: &TopicFilter) -> Vec<NodeId> {
     let members = control.core.read_stale(|state| {
         let view = state.view();
         let nodes = view.members().filter(|member| member.is_up());
@@ -187,12 +189,12 @@ fn members_of(control: &Control, group: &TopicFilter) -> Vec<NodeId> {
 }
 
 async fn pick(
-    control: &Control,
+    control: &ControlService,
     shard: &Shard,
-    deck: &mut Deck,
-    (from, is_back): (MessageNumber, bool),
-    take: &Take,
-) -> Result<Portion, FeedRefusal> {
+    deck: &mut GroupDeliveryState,
+    (from, is_back): (Offset, bool),
+    take: &GroupFetchRequest,
+) -> Result<MessageBatch, FeedRefusal> {
     let known = control.core.read_stale(|_| ()).revision;
     let found = shard.search(from, known, deck.wanted(), Instant::now() + SEARCH);
     let found = found.await.map_err(unreadable)?;
@@ -204,7 +206,7 @@ async fn pick(
 }
 
 /// Runs as long as the life does.
-pub(crate) async fn run(control: Arc<Control>, shard: Shard) {
+pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     loop {
         tokio::time::sleep(NOTE).await;
         let Some(term) = shard.replica.led_term() else {
@@ -225,7 +227,7 @@ pub(crate) async fn run(control: Arc<Control>, shard: Shard) {
             });
             lives.collect::<BTreeSet<Origin>>()
         });
-        let mut passed: Vec<(ClientId, MessageNumber)> = Vec::new();
+        let mut passed: Vec<(ClientId, Offset)> = Vec::new();
         let (mut noted, mut bytes) = (Vec::new(), 0);
         for (group, deck) in decks {
             let is_kept = control

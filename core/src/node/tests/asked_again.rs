@@ -5,7 +5,7 @@ use quorate_model::state::command::Command;
 use super::home::{
     Home, admitted_in_vain, founded, joined, names_in, order, outcome, token_of, until,
 };
-use crate::{FaultPoint, JoinError, JoinOrder, Phase, WorkError};
+use crate::{FaultPoint, JoinError, JoinOptions, OperationError, Phase};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_fails_keeps_the_join_and_a_lost_token_does_not_end_it() {
@@ -48,7 +48,7 @@ async fn an_operator_names_another_core_for_a_join_that_waits() {
     let member = host.start().await;
     let node = guest.start().await;
     let asked = node.identity().joining.unwrap();
-    let again = JoinOrder {
+    let again = JoinOptions {
         core: host.address(),
         token: None,
         may_wipe: false,
@@ -81,12 +81,15 @@ async fn what_was_written_here_meanwhile_waits_for_an_operator() {
     go_on.send(()).unwrap();
     let refused = outcome(&node).await;
     assert!(
-        matches!(refused, Err(WorkError::Join(JoinError::HasData { .. }))),
+        matches!(
+            refused,
+            Err(OperationError::Join(JoinError::HasData { .. }))
+        ),
         "{refused:?}"
     );
     assert_eq!(node.phase(), Phase::Joining);
     assert_eq!(names_in(&node), [guest.name()]);
-    node.join(JoinOrder {
+    node.join(JoinOptions {
         token: None,
         may_wipe: true,
         ..first

@@ -16,13 +16,13 @@ use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_model::state::reply::Rejection;
 use quorate_transport::admission::{
-    AdmissionAnswer, AdmissionRefusal, AdmissionRequest, Admitted, Application, AskError,
-    KnownCores, PeerHint, Proof,
+    AdmissionError, AdmissionRefusal, AdmissionRequest, AdmissionResponse, Admitted,
+    JoinApplication, KnownCores, PeerHint, Proof,
 };
 use quorate_transport::{
-    Authority, AuthorityHash, Caller, Credentials, Environment, Hello, JoinToken, NodeKey,
-    NodePublicKey, PROTOCOLS, Parts, PeerDirectory, PeerIdentity, Serve, Service, Transport,
-    TransportConfig, Trust, Visit,
+    CaFingerprint, Caller, CertificateAuthority, Credentials, Environment, Hello, JoinConnection,
+    JoinToken, NodeKey, NodePublicKey, PROTOCOLS, PeerDirectory, PeerIdentity, Serve, Service,
+    Transport, TransportConfig, TransportParts, Trust,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
 
@@ -30,7 +30,7 @@ use super::home::{
     Home, founded, free_address, joined, names_in, outcome, socket, token_of, until,
 };
 use crate::state::clock::{SystemClock, WallClock};
-use crate::{JoinError, JoinOrder, Phase, WorkError};
+use crate::{JoinError, JoinOptions, OperationError, Phase};
 
 const CLUSTER: ClusterId = ClusterId::new(77);
 
@@ -44,15 +44,15 @@ struct Shown<'a> {
 async fn ask(
     host: &Home,
     shown: Shown<'_>,
-    request: fn(Application) -> AdmissionRequest,
-) -> AdmissionAnswer {
+    request: fn(JoinApplication) -> AdmissionRequest,
+) -> AdmissionResponse {
     let (environment, config) = (Environment::system(1), TransportConfig::default());
     let socket = socket(free_address()).unwrap();
     let trust = Trust::Authority(shown.token.authority);
     let addresses = [host.address()];
-    let visit = Visit::begin(&environment, &config, socket, &addresses, trust);
+    let visit = JoinConnection::begin(&environment, &config, socket, &addresses, trust);
     let visit = visit.await.unwrap();
-    let application = Application {
+    let application = JoinApplication {
         protocols: PROTOCOLS,
         candidate: Candidate {
             id: NodeId::new(9),
@@ -71,7 +71,7 @@ async fn ask(
     };
     let patience = std::time::Duration::from_secs(20);
     let answer = visit.ask(request(application).encode(), patience).await;
-    AdmissionAnswer::decode(&answer.unwrap()).unwrap()
+    AdmissionResponse::decode(&answer.unwrap()).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,22 +86,22 @@ async fn an_id_is_for_the_holder_of_one_key() {
     };
     assert!(matches!(
         admit(&first, &own, &own).await,
-        AdmissionAnswer::Admitted(_)
+        AdmissionResponse::Admitted(_)
     ));
     let node = NodeId::new(9);
     let refusal = AdmissionRefusal::Rejected(Rejection::Join(JoinRefusal::OtherKey { node }));
     let answer = admit(&second, &other, &other).await;
-    assert_eq!(answer, AdmissionAnswer::Refused(refusal));
+    assert_eq!(answer, AdmissionResponse::Refused(refusal));
     // Whoever knows the public key has not the private one.
     let answer = admit(&second, &own, &other).await;
     assert_eq!(
         answer,
-        AdmissionAnswer::Refused(AdmissionRefusal::WrongProof)
+        AdmissionResponse::Refused(AdmissionRefusal::WrongProof)
     );
     member.revoke_token(first.id).await.unwrap();
     assert!(matches!(
         admit(&first, &own, &own).await,
-        AdmissionAnswer::Admitted(_)
+        AdmissionResponse::Admitted(_)
     ));
     member.shutdown().await;
 }
@@ -122,9 +122,9 @@ async fn the_cores_are_told_to_those_alone_who_may_become_one() {
     let unknown = AdmissionRefusal::Token(TokenRefusal::Unknown);
     assert_eq!(
         cores(&made_up).await,
-        AdmissionAnswer::Refused(unknown.clone())
+        AdmissionResponse::Refused(unknown.clone())
     );
-    let AdmissionAnswer::Cores(known) = cores(&token).await else {
+    let AdmissionResponse::Cores(known) = cores(&token).await else {
         panic!("the token was refused");
     };
     let names: Vec<_> = known.cores.into_iter().map(|core| core.name).collect();
@@ -144,7 +144,7 @@ struct Script {
 impl Serve for Script {
     fn serve(&self, _: Caller, _: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         let answer = match AdmissionRequest::decode(&request).unwrap() {
-            AdmissionRequest::Cores(_) => AdmissionAnswer::Cores(KnownCores {
+            AdmissionRequest::Cores(_) => AdmissionResponse::Cores(KnownCores {
                 cluster: CLUSTER,
                 cluster_name: ClusterName::new("script").unwrap(),
                 cores: vec![PeerHint {
@@ -158,7 +158,7 @@ impl Serve for Script {
             AdmissionRequest::Admit(application) => {
                 self.admits.fetch_add(1, Relaxed);
                 let admitted = (self.admitted)(&application.candidate);
-                AdmissionAnswer::Admitted(Box::new(admitted))
+                AdmissionResponse::Admitted(Box::new(admitted))
             }
         };
         let bytes = answer.encode();
@@ -168,7 +168,11 @@ impl Serve for Script {
 
 /// A node of another cluster, with a certificate for these roles, and an order to
 /// join that.
-async fn scripted(authority: &Authority, roles: Roles, script: Script) -> (Transport, JoinOrder) {
+async fn scripted(
+    authority: &CertificateAuthority,
+    roles: Roles,
+    script: Script,
+) -> (Transport, JoinOptions) {
     let address = free_address();
     let key = NodeKey::generate().unwrap();
     let node = NodeId::new(1);
@@ -179,7 +183,7 @@ async fn scripted(authority: &Authority, roles: Roles, script: Script) -> (Trans
         PrivatePkcs8KeyDer::from(key.bytes().to_vec()).into(),
         vec![authority.certificate().clone()],
     );
-    let transport = Transport::start(Parts {
+    let transport = Transport::start(TransportParts {
         config: TransportConfig::default(),
         environment: Environment::system(1),
         socket: socket(address).unwrap(),
@@ -198,8 +202,8 @@ async fn scripted(authority: &Authority, roles: Roles, script: Script) -> (Trans
         serve: Arc::new(script),
         refusals: Arc::default(),
     });
-    let token = JoinToken::make(TokenRole::Core, AuthorityHash::of(authority.certificate()));
-    let order = JoinOrder {
+    let token = JoinToken::make(TokenRole::Core, CaFingerprint::of(authority.certificate()));
+    let order = JoinOptions {
         core: address.to_string(),
         token: Some(token.unwrap()),
         may_wipe: true,
@@ -209,7 +213,7 @@ async fn scripted(authority: &Authority, roles: Roles, script: Script) -> (Trans
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replicant_is_shown_nothing() {
-    let authority = Authority::make(CLUSTER, 1, SystemClock.now()).unwrap();
+    let authority = CertificateAuthority::make(CLUSTER, 1, SystemClock.now()).unwrap();
     let script = Script {
         admits: Arc::default(),
         admitted: Box::new(|_| panic!("a replicant was asked")),
@@ -219,8 +223,8 @@ async fn a_replicant_is_shown_nothing() {
     let core = order.core.clone();
     node.join(order).await.unwrap();
     let refused = outcome(&node).await.unwrap_err();
-    let expected = JoinError::from(AskError::TowardsReplicant { core: core.clone() });
-    assert_eq!(refused, WorkError::Join(expected));
+    let expected = JoinError::from(AdmissionError::TowardsReplicant { core: core.clone() });
+    assert_eq!(refused, OperationError::Join(expected));
     assert_eq!(
         refused.to_string(),
         format!("{core} is a replicant; name a core")
@@ -233,7 +237,7 @@ async fn a_replicant_is_shown_nothing() {
 /// The node goes on asking: it may be a member over there. But it is here, still.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_becomes_what_it_could_not_be() {
-    type Bend = fn(&mut Admitted, &Authority, &Candidate);
+    type Bend = fn(&mut Admitted, &CertificateAuthority, &Candidate);
     let bends: [Bend; 6] = [
         |admitted, _, _| admitted.cluster = ClusterId::new(78),
         |admitted, _, _| admitted.certificate = vec![1, 2, 3],
@@ -244,13 +248,14 @@ async fn nobody_becomes_what_it_could_not_be() {
             admitted.certificate = issued(authority, candidate.id, &other);
         },
         |admitted, _, candidate| {
-            let other = Authority::make(CLUSTER, 1, SystemClock.now()).unwrap();
+            let other = CertificateAuthority::make(CLUSTER, 1, SystemClock.now()).unwrap();
             let key = NodePublicKey::new(candidate.key);
             admitted.certificate = issued(&other, candidate.id, &key);
         },
     ];
     for (number, bend) in bends.into_iter().enumerate() {
-        let authority = Arc::new(Authority::make(CLUSTER, 1, SystemClock.now()).unwrap());
+        let authority =
+            Arc::new(CertificateAuthority::make(CLUSTER, 1, SystemClock.now()).unwrap());
         let admits = Arc::<AtomicUsize>::default();
         let maker = Arc::clone(&authority);
         let script = Script {
@@ -275,13 +280,13 @@ async fn nobody_becomes_what_it_could_not_be() {
     }
 }
 
-fn issued(authority: &Authority, node: NodeId, key: &NodePublicKey) -> Vec<u8> {
+fn issued(authority: &CertificateAuthority, node: NodeId, key: &NodePublicKey) -> Vec<u8> {
     let identity = PeerIdentity::of_node(CLUSTER, node, Roles::Core);
     let certificate = authority.issue(&identity, key, SystemClock.now());
     certificate.unwrap().to_vec()
 }
 
-fn honest(authority: &Authority, candidate: &Candidate) -> Admitted {
+fn honest(authority: &CertificateAuthority, candidate: &Candidate) -> Admitted {
     let key = NodePublicKey::new(candidate.key);
     Admitted {
         cluster: CLUSTER,

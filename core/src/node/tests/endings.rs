@@ -6,7 +6,7 @@ use quorate_model::cluster::member::Roles;
 use super::home::{
     Home, admitted_in_vain, founded, joined, names_in, order, outcome, token_of, until,
 };
-use crate::{JoinError, LeaveError, NodeError, Phase, Standing, WorkError};
+use crate::{JoinError, LeaveError, MembershipState, NodeError, OperationError, Phase};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_join_that_nobody_answers_is_given_up_cleanly() {
@@ -39,7 +39,10 @@ async fn who_has_not_arrived_gets_out_of_a_cluster_that_is_gone() {
     let told = outcome(&node).await.unwrap();
     assert!(told.contains("no core of the cluster answers"), "{told}");
     assert_eq!(node.phase(), Phase::Removed);
-    assert!(matches!(guest.stored().standing, Standing::Out { .. }));
+    assert!(matches!(
+        guest.stored().standing,
+        MembershipState::Out { .. }
+    ));
     node.init().await.unwrap();
     node.shutdown().await;
 }
@@ -55,7 +58,7 @@ async fn who_was_removed_on_its_way_is_told_so_and_may_join_again() {
     let node = guest.start().await;
     until("it knows that it is out", || node.phase() == Phase::Removed).await;
     let ended = outcome(&node).await;
-    assert_eq!(ended, Err(WorkError::Join(JoinError::Removed)));
+    assert_eq!(ended, Err(OperationError::Join(JoinError::Removed)));
     assert_eq!(node.leave().await, Err(LeaveError::NotInCluster));
     // A core's token works once, for a node that is gone as well.
     node.join(order(&host, token)).await.unwrap();

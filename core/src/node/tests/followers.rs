@@ -11,22 +11,24 @@ use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
-use quorate_model::ids::{Epoch, Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence};
+use quorate_model::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
-    KeptMessage, LogAnswer, LogRead, LogRequest, MessageWriter, Portion,
+    LogRead, LogRequest, LogResponse, MessageBatch, MessageWriter, StoredMessage,
 };
-use quorate_model::protocol::feed::{FeedAnswer, FeedRefusal, FeedRequest};
+use quorate_model::protocol::feed::{FeedRefusal, FeedRequest, FeedResponse};
 use quorate_model::protocol::wire;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::{SessionWish, Subscription, SubscriptionTerms, SubscriptionWish};
+use quorate_model::session::{
+    SessionRequest, Subscription, SubscriptionParams, SubscriptionRequest,
+};
 use quorate_model::state::command::{Command, Request};
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
-use quorate_transport::admission::{Applicant, Asking, Place};
+use quorate_transport::admission::{AdmissionClient, Applicant, CoreTarget};
 use quorate_transport::{
-    Caller, Environment, Hello, NodeKey, PROTOCOLS, Parts, PeerDirectory, Serve, Service,
-    Transport, TransportConfig,
+    Caller, Environment, Hello, NodeKey, PROTOCOLS, PeerDirectory, Serve, Service, Transport,
+    TransportConfig, TransportParts,
 };
 
 use super::home::{Home, Node, founded, free_address, names_in, socket};
@@ -71,17 +73,17 @@ async fn enter(host: &Home, member: &Node) -> Transport {
         cluster: None,
         now: SystemClock.now(),
     };
-    let place = Place {
+    let place = CoreTarget {
         name: host.address(),
         addresses: vec![host.address()],
     };
-    let asking = Asking::begin(applicant, place, socket(free_address()).unwrap());
+    let asking = AdmissionClient::begin(applicant, place, socket(free_address()).unwrap());
     let admission = asking.await.unwrap().admit().await.unwrap();
     let directory = Arc::<PeerDirectory>::default();
     for core in admission.peers {
         directory.set_member(core.node, core.name, core.addresses, core.incarnation);
     }
-    let transport = Transport::start(Parts {
+    let transport = Transport::start(TransportParts {
         config: TransportConfig::default(),
         environment: Environment::system(1),
         socket: socket(address).unwrap(),
@@ -131,20 +133,23 @@ async fn a_replicant_speaks_for_itself_alone_and_decides_nothing() {
     let core = member.identity().membership().unwrap().node;
     let ask = async |request: Vec<u8>| {
         let answer = replicant.call(core, Service::Feed, request.into(), PATIENCE);
-        FeedAnswer::decode(&answer.await.unwrap()).unwrap()
+        FeedResponse::decode(&answer.await.unwrap()).unwrap()
     };
     let propose = async |node, command| ask(proposal(node, 1, 1, command)).await;
     let filter = TopicFilter::new("t").unwrap();
     let in_the_name_of_another = propose(core, Command::AddRoute { filter }).await;
     let what_is_for_cores = propose(REPLICANT, Command::RemoveMember { node: core }).await;
     for answer in [in_the_name_of_another, what_is_for_cores] {
-        let is_refused = matches!(answer, FeedAnswer::Refused(FeedRefusal::NotAllowed { .. }));
+        let is_refused = matches!(
+            answer,
+            FeedResponse::Refused(FeedRefusal::NotAllowed { .. })
+        );
         assert!(is_refused, "{answer:?}");
     }
     let malformed = ask(b"no request".to_vec()).await;
     assert!(matches!(
         malformed,
-        FeedAnswer::Refused(FeedRefusal::Malformed { .. })
+        FeedResponse::Refused(FeedRefusal::Malformed { .. })
     ));
     assert_eq!(names_in(&member).len(), 2);
     replicant.shutdown(Duration::ZERO).await;
@@ -162,8 +167,8 @@ async fn a_replicant_that_asks_again_is_answered_as_the_first_time() {
     let propose = async |sequence, command| {
         let request = proposal(REPLICANT, 1, sequence, command);
         let answer = replicant.call(core, Service::Feed, request.into(), PATIENCE);
-        match FeedAnswer::decode(&answer.await.unwrap()).unwrap() {
-            FeedAnswer::Proposed { outcome } => wire::decode_outcome(&outcome).unwrap().unwrap(),
+        match FeedResponse::decode(&answer.await.unwrap()).unwrap() {
+            FeedResponse::Proposed { outcome } => wire::decode_outcome(&outcome).unwrap().unwrap(),
             other => panic!("{other:?}"),
         }
     };
@@ -196,13 +201,13 @@ async fn a_life_that_is_over_is_told_nothing() {
     let core = member.identity().membership().unwrap().node;
     let ask = async |request: Vec<u8>| {
         let answer = replicant.call(core, Service::Feed, request.into(), PATIENCE);
-        FeedAnswer::decode(&answer.await.unwrap()).unwrap()
+        FeedResponse::decode(&answer.await.unwrap()).unwrap()
     };
     let next = ask(proposal(REPLICANT, 2, 1, up(2))).await;
-    assert!(matches!(next, FeedAnswer::Proposed { .. }), "{next:?}");
+    assert!(matches!(next, FeedResponse::Proposed { .. }), "{next:?}");
     let refused = member.refusals();
     let late = ask(proposal(REPLICANT, 1, 1, up(1))).await;
-    assert!(matches!(late, FeedAnswer::Refused(_)), "{late:?}");
+    assert!(matches!(late, FeedResponse::Refused(_)), "{late:?}");
     assert_eq!(member.refusals(), refused + 1);
     replicant.shutdown(Duration::ZERO).await;
     member.shutdown().await;
@@ -211,7 +216,7 @@ async fn a_life_that_is_over_is_told_nothing() {
 fn claim_session(client: &ClientId) -> Command {
     Command::ClaimSession {
         client: client.clone(),
-        wish: SessionWish {
+        wish: SessionRequest {
             expected: None,
             is_clean: true,
             expiry_s: 60,
@@ -228,7 +233,7 @@ fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
     let subscription = Subscription {
         filter: TopicFilter::new(filter).unwrap(),
         since: Revision::default(),
-        terms: SubscriptionTerms {
+        terms: SubscriptionParams {
             qos: QoS::AtLeastOnce,
             no_local: false,
             retain_as_published: false,
@@ -238,7 +243,7 @@ fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
     };
     Command::Subscribe {
         client: client.clone(),
-        wish: SubscriptionWish {
+        wish: SubscriptionRequest {
             epoch,
             subscription,
         },
@@ -255,8 +260,8 @@ async fn a_replicant_has_its_part_of_the_message_log() {
     let ask_cluster = async |sequence, command| {
         let request = proposal(REPLICANT, 1, sequence, command);
         let answer = replicant.call(core, Service::Feed, request.into(), PATIENCE);
-        match FeedAnswer::decode(&answer.await.unwrap()).unwrap() {
-            FeedAnswer::Proposed { outcome } => wire::decode_outcome(&outcome).unwrap().unwrap(),
+        match FeedResponse::decode(&answer.await.unwrap()).unwrap() {
+            FeedResponse::Proposed { outcome } => wire::decode_outcome(&outcome).unwrap().unwrap(),
             other => panic!("{other:?}"),
         }
     };
@@ -272,7 +277,7 @@ async fn a_replicant_has_its_part_of_the_message_log() {
     let ask = async |request: LogRequest| {
         let request = request.encode().into();
         let answer = replicant.call(core, Service::Log, request, PATIENCE);
-        LogAnswer::decode(&answer.await.unwrap()).unwrap()
+        LogResponse::decode(&answer.await.unwrap()).unwrap()
     };
     let propose = async |node, sequence, command| {
         let request = wire::encode_request(&Request {
@@ -288,7 +293,7 @@ async fn a_replicant_has_its_part_of_the_message_log() {
     let keep = |topics: &[&str]| {
         let mut messages = MessageWriter::default();
         for topic in topics {
-            messages.add(&KeptMessage {
+            messages.add(&StoredMessage {
                 id: None,
                 topic,
                 rest: b"rest",
@@ -303,10 +308,10 @@ async fn a_replicant_has_its_part_of_the_message_log() {
     let kept = keep(&["wanted/1", "unwanted", "wanted/2"]);
     while !matches!(
         propose(REPLICANT, 1, kept.clone()).await,
-        LogAnswer::Proposed { .. }
+        LogResponse::Proposed { .. }
     ) {}
     let free = Command::FreeMessages {
-        before: MessageNumber::new(9),
+        before: Offset::new(9),
         gone: Vec::new(),
         ended: Vec::new(),
     };
@@ -314,7 +319,10 @@ async fn a_replicant_has_its_part_of_the_message_log() {
         propose(core, 1, keep(&["a"])).await,
         propose(REPLICANT, 2, free).await,
     ] {
-        let is_refused = matches!(refused, LogAnswer::Refused(FeedRefusal::NotAllowed { .. }));
+        let is_refused = matches!(
+            refused,
+            LogResponse::Refused(FeedRefusal::NotAllowed { .. })
+        );
         assert!(is_refused, "{refused:?}");
     }
     let read = async |from, client: Option<_>| {
@@ -329,38 +337,38 @@ async fn a_replicant_has_its_part_of_the_message_log() {
     };
     // For all of its clients together, and for one of them.
     for client in [None, Some(client.clone())] {
-        let LogAnswer::Portion(portion) = read(MessageNumber::new(0), client).await else {
+        let LogResponse::Portion(portion) = read(Offset::new(0), client).await else {
             panic!("nothing was read");
         };
         let found = portion.messages().map(|it| (it.number.get(), it.topic));
         assert!(found.eq([(0, "wanted/1"), (2, "wanted/2")]));
-        assert_eq!(portion.next, MessageNumber::new(3));
+        assert_eq!(portion.next, Offset::new(3));
     }
     let of_another = ClientId::new("other").unwrap();
     // A session that the node does not own is skipped without failing the rest of the batch.
     let batch = ask(LogRequest::Read(LogRead {
         shard: 0,
-        from: MessageNumber::new(0),
+        from: Offset::new(0),
         known: Revision::new(1),
         sessions: vec![
-            (of_another.clone(), MessageNumber::new(0)),
-            (client, MessageNumber::new(1)),
+            (of_another.clone(), Offset::new(0)),
+            (client, Offset::new(1)),
         ],
         is_urgent: false,
     }));
-    let LogAnswer::Portion(batch) = batch.await else {
+    let LogResponse::Portion(batch) = batch.await else {
         panic!("the batch was refused");
     };
     assert_eq!(batch.skipped, [0]);
     assert!(batch.messages().map(|it| it.topic).eq(["wanted/2"]));
     assert!(matches!(
-        read(MessageNumber::new(0), Some(of_another)).await,
-        LogAnswer::Refused(FeedRefusal::NotAllowed { .. })
+        read(Offset::new(0), Some(of_another)).await,
+        LogResponse::Refused(FeedRefusal::NotAllowed { .. })
     ));
     let end = read(LogRead::END, None).await;
     assert_eq!(
         end,
-        LogAnswer::Portion(Portion::nothing(MessageNumber::new(3)))
+        LogResponse::Portion(MessageBatch::nothing(Offset::new(3)))
     );
     replicant.shutdown(Duration::ZERO).await;
     member.shutdown().await;

@@ -14,10 +14,10 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{NodeId, Timestamp};
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 use quorate_model::timing::Timing;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError};
-use quorate_transport::{CookieKey, Environment, JoinToken, NoMessages, TransportConfig};
+use quorate_transport::{CookieKey, Environment, JoinToken, NoForwarding, TransportConfig};
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
@@ -27,8 +27,9 @@ use crate::raft::io_mode::IoMode;
 use crate::state::clock::{SystemClock, WallClock};
 use crate::state::observer::NoObserver;
 use crate::{
-    Beginning, CoreNode, DiskError, FaultPoint, JoinOrder, Lookout, NodeError, NodeIdentity,
-    NodeSettings, Phase, Stage, Standing, Surroundings, Work, WorkError,
+    BootstrapDiscovery, BootstrapMode, CoreNode, DiskError, FaultPoint, JoinOptions, MemberStage,
+    MembershipOperation, MembershipState, NodeError, NodeIdentity, NodeSettings, OperationError,
+    Phase, Platform,
 };
 
 pub(super) type Node = CoreNode;
@@ -47,7 +48,7 @@ pub(super) struct Home {
     disk: Mutex<Disk>,
     hook: Mutex<Option<Hook>>,
     calendar: Arc<Calendar>,
-    lookout: Mutex<Option<Arc<dyn Lookout>>>,
+    lookout: Mutex<Option<Arc<dyn BootstrapDiscovery>>>,
 }
 
 /// The machine's clock, some days ahead.
@@ -109,15 +110,15 @@ impl Home {
     }
 
     /// From its first start on.
-    pub(super) fn look_out(&self, lookout: Arc<dyn Lookout>) {
+    pub(super) fn look_out(&self, lookout: Arc<dyn BootstrapDiscovery>) {
         *self.lookout.lock().unwrap() = Some(lookout);
     }
 
-    fn beginning(&self) -> Beginning {
+    fn beginning(&self) -> BootstrapMode {
         match self.lookout.lock().unwrap().clone() {
-            Some(lookout) => Beginning::Together(lookout),
-            None if self.roles.is_core() => Beginning::Alone,
-            None => Beginning::Told,
+            Some(lookout) => BootstrapMode::Together(lookout),
+            None if self.roles.is_core() => BootstrapMode::Alone,
+            None => BootstrapMode::Told,
         }
     }
 
@@ -252,9 +253,9 @@ impl Home {
                 time: self.calendar.clone(),
                 ..Environment::system(7)
             },
-            courier: Arc::new(NoMessages),
+            courier: Arc::new(NoForwarding),
             clients: Arc::new(|| None),
-            planted: Planted::NOTHING,
+            planted: ActiveMutant::NOTHING,
             // No session reads the message log here.
             tune: Box::new(|config| CoreConfig {
                 max_log_bytes: None,
@@ -271,7 +272,7 @@ impl Home {
 
 struct Hands(Arc<Home>);
 
-impl Surroundings for Hands {
+impl Platform for Hands {
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
         Ok(self.0.disk().identity.clone())
     }
@@ -279,7 +280,7 @@ impl Surroundings for Hands {
     fn save_identity(&self, identity: &NodeIdentity) -> Result<(), DiskError> {
         let mut disk = self.0.disk();
         let stage = identity.membership().map(|it| &it.stage);
-        if disk.refuses_switch && stage == Some(&Stage::Joining) {
+        if disk.refuses_switch && stage == Some(&MemberStage::Joining) {
             disk.refused = Some(identity.clone());
             return Err(DiskError {
                 operation: "write",
@@ -338,7 +339,7 @@ impl Surroundings for Hands {
         // Made of random bytes.
         let token = JoinToken::make(
             TokenRole::Core,
-            quorate_transport::AuthorityHash::new([0; 32]),
+            quorate_transport::CaFingerprint::new([0; 32]),
         );
         u128::from(token.unwrap().id.get())
     }
@@ -377,8 +378,8 @@ pub(super) async fn token_of(node: &Node) -> JoinToken {
     node.create_token(TokenRole::Core, HOUR).await.unwrap().0
 }
 
-pub(super) fn order(core: &Home, token: JoinToken) -> JoinOrder {
-    JoinOrder {
+pub(super) fn order(core: &Home, token: JoinToken) -> JoinOptions {
+    JoinOptions {
         core: core.address(),
         token: Some(token),
         may_wipe: false,
@@ -386,9 +387,10 @@ pub(super) fn order(core: &Home, token: JoinToken) -> JoinOrder {
 }
 
 /// How the work that runs ends.
-pub(super) async fn outcome(node: &Node) -> Result<String, WorkError> {
+pub(super) async fn outcome(node: &Node) -> Result<String, OperationError> {
     let mut work = node.watch_work();
-    let is_over = |work: &Option<Work>| work.as_ref().is_some_and(|it| it.outcome.is_some());
+    let is_over =
+        |work: &Option<MembershipOperation>| work.as_ref().is_some_and(|it| it.outcome.is_some());
     let ended = tokio::time::timeout(PATIENCE, work.wait_for(is_over)).await;
     let ended = ended.expect("the work ends").unwrap().clone();
     ended.unwrap().outcome.unwrap()
@@ -418,7 +420,7 @@ pub(super) async fn admitted_in_vain(home: &Arc<Home>, core: &Home, member: &Nod
     node.shutdown().await;
     home.refuse_switch(false);
     let stored = home.stored();
-    assert!(matches!(stored.standing, Standing::In(_)));
+    assert!(matches!(stored.standing, MembershipState::In(_)));
     assert!(
         stored
             .joining

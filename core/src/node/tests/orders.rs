@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::home::{
     Home, Node, admitted_in_vain, founded, free_address, names_in, order, outcome, token_of,
 };
-use crate::JoinOrder;
+use crate::JoinOptions;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_order_that_comes_while_nobody_answers_is_followed() {
@@ -16,7 +16,7 @@ async fn an_order_that_comes_while_nobody_answers_is_followed() {
     let member = founded(&host).await;
     let node = founded(&guest).await;
     let right = order(&host, token_of(&member).await);
-    let wrong = JoinOrder {
+    let wrong = JoinOptions {
         core: free_address().to_string(),
         ..right.clone()
     };
@@ -69,7 +69,7 @@ async fn a_cluster_of_the_same_cookie_does_not_answer_for_the_one_that_was_asked
     assert_eq!(names_in(&pretender).len(), 1);
     assert!(node.identity().joining.is_some());
     let member = host.start().await;
-    let found = JoinOrder {
+    let found = JoinOptions {
         core: host.address(),
         token: None,
         may_wipe: false,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_model::ids::{Epoch, MessageNumber, NodeId, Revision, SessionId};
-use quorate_model::message_log::{FullDisk, KeptMessage, MessageWriter, PublishId, UnreleasedId};
+use quorate_model::ids::{Epoch, NodeId, Offset, Revision, SessionId};
+use quorate_model::message_log::{FullDisk, MessageWriter, PublishId, StoredMessage, UnreleasedId};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 
@@ -46,7 +46,7 @@ fn keep(topics: &[String]) -> Command {
             },
             epoch: Epoch::new(Revision::new(1)),
         };
-        messages.add(&KeptMessage {
+        messages.add(&StoredMessage {
             id: topic.starts_with("once").then_some(id),
             topic,
             rest: topic.as_bytes(),
@@ -76,7 +76,7 @@ async fn write(shard: &TestShard, topics: &[&str]) {
 
 /// What this core has from that message on.
 fn topics(shard: &TestShard, from: u64) -> Vec<String> {
-    let (mut topics, mut next) = (Vec::new(), MessageNumber::new(from));
+    let (mut topics, mut next) = (Vec::new(), Offset::new(from));
     while let Some(stretch) = shard.read(next, 1).unwrap() {
         let portion = stretch.pick(Revision::new(5), 1, |topic| topic != "unwanted");
         let portion = portion.unwrap();
@@ -99,10 +99,10 @@ async fn what_a_core_cannot_judge_yet_is_not_passed_over() {
     let shard = shards(&node)[0].clone();
     write(&shard, &["a", "b"]).await;
     until("they are there", || {
-        shard.read(MessageNumber::new(1), 1).unwrap().is_some()
+        shard.read(Offset::new(1), 1).unwrap().is_some()
     })
     .await;
-    let stretch = shard.read(MessageNumber::new(0), 1).unwrap().unwrap();
+    let stretch = shard.read(Offset::new(0), 1).unwrap().unwrap();
     let next = |known, limit| {
         let portion = stretch.pick(Revision::new(known), limit, |_| true).unwrap();
         (portion.messages().count(), portion.next.get())
@@ -361,7 +361,7 @@ async fn the_log_is_cut_where_nobody_needs_it() {
         shard.replica.propose(vec![keep(&topics)]).await.unwrap();
     }
     let free = Command::FreeMessages {
-        before: MessageNumber::new(390),
+        before: Offset::new(390),
         gone: vec![NodeId::new(7)],
         ended: Vec::new(),
     };

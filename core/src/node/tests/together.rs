@@ -11,7 +11,7 @@ use quorate_model::ids::ClusterId;
 use tokio::sync::watch;
 
 use super::home::{Home, Node, free_address, until};
-use crate::{Encounter, FaultPoint, InitError, Lookout, Phase, Standing};
+use crate::{BootstrapDiscovery, FaultPoint, InitError, MembershipState, Phase, ProbeOutcome};
 
 /// All places are known from the start.
 struct Known {
@@ -23,7 +23,7 @@ struct Known {
     loses_answer: AtomicBool,
 }
 
-impl Lookout for Known {
+impl BootstrapDiscovery for Known {
     fn places(&self) -> watch::Receiver<Option<Vec<String>>> {
         self.places.subscribe()
     }
@@ -111,7 +111,7 @@ async fn as_many_as_expected_form_one_cluster() {
     until("the three are one cluster", || are_one(&nodes)).await;
     until("who asks sees the others inside", || {
         let met = nodes[0].sought().met;
-        let is_inside = |(_, met): &Encounter| met.as_ref().is_ok_and(|it| it.cluster.is_some());
+        let is_inside = |(_, met): &ProbeOutcome| met.as_ref().is_ok_and(|it| it.cluster.is_some());
         met.len() == 2 && met.iter().all(is_inside)
     })
     .await;
@@ -245,7 +245,7 @@ async fn a_promise_outlives_the_process() {
     let nodes = start(&homes).await;
     reached.await;
     let promised = |home: &Home| match home.stored().standing {
-        Standing::Waiting(candidacy) => candidacy.promise,
+        MembershipState::Waiting(candidacy) => candidacy.promise,
         other => panic!("{other:?}"),
     };
     let promise = promised(&homes[1]).expect("it has promised");

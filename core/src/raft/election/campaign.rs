@@ -19,7 +19,7 @@ use crate::raft::group::Group;
 use crate::raft::types::{RaftState, Vote};
 
 #[derive(Debug)]
-pub(crate) struct Rivals {
+pub(crate) struct CampaignTrigger {
     /// The latest candidate that has less in its log than this core.
     refused: watch::Sender<Option<Vote>>,
     /// When a leader was last heard, or this core has started.
@@ -30,9 +30,9 @@ pub(crate) struct Rivals {
 
 /// While it lasts, this core lets others win.
 #[derive(Debug)]
-pub(crate) struct Yielding(Arc<Rivals>);
+pub(crate) struct YieldGuard(Arc<CampaignTrigger>);
 
-impl Rivals {
+impl CampaignTrigger {
     pub(crate) fn new() -> Self {
         Self {
             refused: watch::Sender::new(None),
@@ -41,9 +41,9 @@ impl Rivals {
         }
     }
 
-    pub(crate) fn yield_lead(self: &Arc<Self>) -> Yielding {
+    pub(crate) fn yield_lead(self: &Arc<Self>) -> YieldGuard {
         self.yields.store(true, Ordering::SeqCst);
-        Yielding(Arc::clone(self))
+        YieldGuard(Arc::clone(self))
     }
 
     pub(crate) fn note_leader(&self) {
@@ -119,7 +119,7 @@ impl Rivals {
     }
 }
 
-impl Drop for Yielding {
+impl Drop for YieldGuard {
     fn drop(&mut self) {
         self.0.yields.store(false, Ordering::SeqCst);
     }

@@ -19,25 +19,25 @@ const SPEAKING_MS: u64 = 500;
 
 /// Whether this core sends others what a leader sends. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Silence(Arc<OnceLock<watch::Receiver<RaftMetrics>>>);
+pub(crate) struct QuorumGate(Arc<OnceLock<watch::Receiver<RaftMetrics>>>);
 
 /// What openraft is told instead of an answer.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("no majority answers this leader: it is silent, so that the others elect another")]
-pub(crate) struct FellSilent;
+pub(crate) struct QuorumLost;
 
-impl Silence {
+impl QuorumGate {
     /// From now on the core keeps silent whenever it has to.
     pub(crate) fn follow(&self, metrics: watch::Receiver<RaftMetrics>) {
         // Its core is assembled once.
         let _ = self.0.set(metrics);
     }
 
-    pub(crate) fn check(&self) -> Result<(), FellSilent> {
+    pub(crate) fn check(&self) -> Result<(), QuorumLost> {
         let metrics = self.0.get();
         let since_majority = metrics.and_then(|it| it.borrow().millis_since_quorum_ack);
         match since_majority.is_some_and(is_time_for_silence) {
-            true => Err(FellSilent),
+            true => Err(QuorumLost),
             false => Ok(()),
         }
     }

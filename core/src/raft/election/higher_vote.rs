@@ -40,17 +40,17 @@ pub(crate) async fn tell(group: &Group, vote: Vote) {
 
 /// Where answers leave the latest vote that they hold.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LaterVotes(Arc<watch::Sender<Option<Vote>>>);
+pub(crate) struct HigherVotes(Arc<watch::Sender<Option<Vote>>>);
 
 /// What openraft is told instead of the vote.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("node {node} knows of a later vote")]
-pub(crate) struct Outvoted {
+pub(crate) struct HigherVoteSeen {
     node: NodeId,
 }
 
-impl LaterVotes {
-    pub(crate) fn offer(&self, from: NodeId, vote: Vote) -> Outvoted {
+impl HigherVotes {
+    pub(crate) fn offer(&self, from: NodeId, vote: Vote) -> HigherVoteSeen {
         self.0.send_if_modified(|latest| {
             let is_later = latest.is_none_or(|latest| vote > latest);
             if is_later {
@@ -58,7 +58,7 @@ impl LaterVotes {
             }
             is_later
         });
-        Outvoted { node: from }
+        HigherVoteSeen { node: from }
     }
 
     pub(crate) async fn run(self, group: Arc<Group>) {

@@ -14,13 +14,13 @@ use crate::raft::types::{ServerMetrics, Vote};
 
 /// The leadership that a start found on the disk, if there was one.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct InheritedLead {
+pub(crate) struct RestoredLeadership {
     vote: Option<Vote>,
     /// The number of entries that the log had.
     entries: ReadIndex,
 }
 
-impl InheritedLead {
+impl RestoredLeadership {
     pub(crate) async fn find<C, L>(node: u64, log: &mut L) -> Result<Self, StorageError<u64>>
     where
         C: RaftTypeConfig<NodeId = u64>,

@@ -9,14 +9,14 @@ use quorate_model::state::command::Batch;
 /// Decoding an entry makes all its texts anew. Who has encoded it has them already, and
 /// what subscribed on the same node holds them too.
 #[derive(Debug)]
-pub(crate) struct OwnBatches {
+pub(crate) struct BatchCache {
     /// In the order in which they were written.
     waiting: Mutex<VecDeque<(Bytes, Batch)>>,
     /// No more than that can be on their way.
     limit: usize,
 }
 
-impl OwnBatches {
+impl BatchCache {
     pub(crate) fn new(limit: usize) -> Self {
         Self {
             waiting: Mutex::default(),
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn each_is_found_once_and_forgets_those_before() {
-        let own = OwnBatches::new(3);
+        let own = BatchCache::new(3);
         for (text, time) in [("a", 1), ("b", 2), ("c", 3)] {
             own.put(bytes(text), batch(time));
         }
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn it_keeps_no_more_than_can_be_on_their_way() {
-        let own = OwnBatches::new(2);
+        let own = BatchCache::new(2);
         for (text, time) in [("a", 1), ("b", 2), ("c", 3)] {
             own.put(bytes(text), batch(time));
         }

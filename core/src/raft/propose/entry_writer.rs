@@ -22,16 +22,16 @@ use quorate_raft_store::Payload;
 use tokio::sync::watch;
 
 use crate::raft::group::Group;
-use crate::raft::propose::batch_cache::OwnBatches;
-use crate::raft::propose::leader_queue::{Intake, RequestKey};
+use crate::raft::propose::batch_cache::BatchCache;
+use crate::raft::propose::leader_queue::{LeaderQueue, RequestKey};
 use crate::raft::types::{Outcomes, ServerMetrics, leader_of};
 use crate::raft::wire::message::Refusal;
 use crate::state::entry_time::EntryTime;
 
 pub(crate) struct EntryWriter {
     group: Arc<Group>,
-    intake: Arc<Intake>,
-    own_batches: Arc<OwnBatches>,
+    intake: Arc<LeaderQueue>,
+    own_batches: Arc<BatchCache>,
     time: Arc<EntryTime>,
     counters: Arc<EntryCounters>,
     leadership: watch::Receiver<ServerMetrics>,
@@ -53,8 +53,8 @@ struct Written {
 impl EntryWriter {
     pub(crate) fn new(
         group: Arc<Group>,
-        intake: Arc<Intake>,
-        own_batches: Arc<OwnBatches>,
+        intake: Arc<LeaderQueue>,
+        own_batches: Arc<BatchCache>,
         time: Arc<EntryTime>,
         counters: Arc<EntryCounters>,
     ) -> Self {

@@ -40,7 +40,7 @@ pub(crate) struct RequestKey {
 /// count and bytes. A retry of a request that is waiting or being written
 /// joins it.
 #[derive(Debug)]
-pub(crate) struct Intake {
+pub(crate) struct LeaderQueue {
     limits: CoreLimits,
     leadership: watch::Receiver<ServerMetrics>,
     node: u64,
@@ -69,7 +69,7 @@ impl RequestKey {
     }
 }
 
-impl Intake {
+impl LeaderQueue {
     pub(crate) fn new(
         limits: CoreLimits,
         node: u64,

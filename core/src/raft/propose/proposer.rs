@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::raft::group::{Group, LeaderCallError};
-use crate::raft::propose::leader_queue::Intake;
+use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::propose::queue::{Proposal, ProposalQueue};
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
@@ -74,7 +74,7 @@ pub enum ProposeError {
 pub(crate) struct Proposer {
     group: Arc<Group>,
     queue: Arc<ProposalQueue>,
-    intake: Arc<Intake>,
+    intake: Arc<LeaderQueue>,
     counters: Arc<ProposerCounters>,
     origin: Origin,
     next: Sequence,
@@ -128,7 +128,7 @@ impl Proposer {
     pub(crate) fn new(
         group: Arc<Group>,
         queue: Arc<ProposalQueue>,
-        intake: Arc<Intake>,
+        intake: Arc<LeaderQueue>,
         counters: Arc<ProposerCounters>,
     ) -> Self {
         let origin = group.origin();

@@ -6,14 +6,14 @@ use quorate_model::protocol::wire;
 use quorate_model::state::command::Request;
 
 use crate::raft::group::{Group, LeaderCallError};
-use crate::raft::propose::leader_queue::Intake;
+use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
 /// Offers the request to one leader after the other until one answers; returns the encoded
 /// outcome. The request keeps its sequence, so it is applied once however often it arrives.
 pub(crate) async fn relay(
     group: &Group,
-    intake: &Intake,
+    intake: &LeaderQueue,
     request: Request,
     encoded: &[u8],
 ) -> Result<Vec<u8>, FeedRefusal> {

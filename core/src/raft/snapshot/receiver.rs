@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::ShardCheck;
-use quorate_model::state::{ChunkCheck, RestoreError};
+use quorate_model::message_log::ShardChunkValidator;
+use quorate_model::state::{ChunkValidator, RestoreError};
 use quorate_raft_store::SnapshotFile;
 
 use crate::raft::types::{SnapshotMeta, Vote};
@@ -15,7 +15,7 @@ use crate::raft::wire::raft::WireVote;
 /// send, and a later leader's transfer takes the place of an earlier one's.
 pub(crate) struct SnapshotReceiver {
     limit: u64,
-    check: MakeCheck,
+    check: ValidatorFactory,
     current: Option<Transfer>,
     installed: Option<Installed>,
 }
@@ -42,25 +42,25 @@ struct Transfer {
     chunks: Vec<Bytes>,
     bytes: u64,
     /// Refuses what this build can't read before openraft depends on it.
-    check: Box<dyn CheckChunks>,
+    check: Box<dyn ValidateChunks>,
 }
 
 /// Looks at the chunks of one snapshot as they come.
-pub(crate) trait CheckChunks: Send {
+pub(crate) trait ValidateChunks: Send {
     fn take(&mut self, chunk: &[u8]) -> Result<(), RestoreError>;
     /// The revision of the state, if nothing of it is missing.
     fn finish(&self) -> Result<Revision, RestoreError>;
 }
 
 /// A new one for each snapshot.
-pub(crate) type MakeCheck = fn() -> Box<dyn CheckChunks>;
+pub(crate) type ValidatorFactory = fn() -> Box<dyn ValidateChunks>;
 
 /// For snapshots of the cluster's state.
-pub(crate) fn check_cluster() -> Box<dyn CheckChunks> {
-    Box::<ChunkCheck>::default()
+pub(crate) fn check_cluster() -> Box<dyn ValidateChunks> {
+    Box::<ChunkValidator>::default()
 }
 
-impl CheckChunks for ChunkCheck {
+impl ValidateChunks for ChunkValidator {
     fn take(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         self.take(chunk)
     }
@@ -70,7 +70,7 @@ impl CheckChunks for ChunkCheck {
     }
 }
 
-impl CheckChunks for ShardCheck {
+impl ValidateChunks for ShardChunkValidator {
     fn take(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         self.take(chunk)
     }
@@ -81,7 +81,7 @@ impl CheckChunks for ShardCheck {
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn new(limit: u64, check: MakeCheck) -> Self {
+    pub(crate) fn new(limit: u64, check: ValidatorFactory) -> Self {
         Self {
             limit,
             check,

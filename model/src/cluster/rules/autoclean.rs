@@ -1,7 +1,7 @@
 //! Which nodes are forgotten because they have been down for long.
 
 use crate::cluster::member::{Liveness, Member};
-use crate::cluster::rules::leave::{CoreTier, majority};
+use crate::cluster::rules::leave::{VoterHealth, majority};
 use crate::ids::{NodeId, Timestamp};
 
 /// A core tier below this size is never shrunk by itself.
@@ -25,7 +25,7 @@ impl AutocleanPolicy {
 /// only if the rest keeps a live majority of at least three.
 pub fn to_forget<'a>(
     members: impl Iterator<Item = &'a Member>,
-    tier: &CoreTier,
+    tier: &VoterHealth,
     policy: AutocleanPolicy,
     now: Timestamp,
 ) -> Vec<NodeId> {
@@ -49,7 +49,7 @@ pub fn to_forget<'a>(
     forgotten
 }
 
-fn can_spare(tier: &CoreTier, node: NodeId) -> bool {
+fn can_spare(tier: &VoterHealth, node: NodeId) -> bool {
     if !tier.voters.contains(&node) {
         return true;
     }
@@ -83,17 +83,22 @@ mod tests {
         member
     }
 
-    fn tier(voters: std::ops::RangeInclusive<u64>, dead: &[u64]) -> CoreTier {
+    fn tier(voters: std::ops::RangeInclusive<u64>, dead: &[u64]) -> VoterHealth {
         let voters: BTreeSet<_> = voters.map(NodeId::new).collect();
         let alive = voters
             .iter()
             .copied()
             .filter(|id| !dead.contains(&id.get()))
             .collect();
-        CoreTier { voters, alive }
+        VoterHealth { voters, alive }
     }
 
-    fn forget(members: &[Member], tier: &CoreTier, policy: AutocleanPolicy, now: u64) -> Vec<u64> {
+    fn forget(
+        members: &[Member],
+        tier: &VoterHealth,
+        policy: AutocleanPolicy,
+        now: u64,
+    ) -> Vec<u64> {
         to_forget(members.iter(), tier, policy, Timestamp::new(now))
             .into_iter()
             .map(NodeId::get)

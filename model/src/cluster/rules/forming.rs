@@ -14,14 +14,14 @@
 use std::collections::BTreeSet;
 
 use crate::cluster::node_name::NodeName;
-use crate::cluster::probe::{Promise, Sighting};
+use crate::cluster::probe::{BootstrapPromise, ProbeResponse};
 use crate::ids::{ClusterId, NodeId};
-use crate::mutant::{Mutant, Planted};
+use crate::mutant::{ActiveMutant, Mutant};
 use crate::timing::Timing;
 
 /// One node's part in it.
 #[derive(Clone, Debug)]
-pub struct Forming {
+pub struct BootstrapState {
     node: NodeId,
     name: NodeName,
     /// None: this node joins a cluster, and forms none.
@@ -29,23 +29,23 @@ pub struct Forming {
     /// Since when these are there, and answer.
     steady: Option<(u64, BTreeSet<NodeId>)>,
     settle_ms: u64,
-    planted: Planted,
+    planted: ActiveMutant,
 }
 
 /// What came of asking everybody that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Round {
+pub struct ProbeRound {
     /// This node's own promise when it began to ask.
-    pub began_with: Option<Promise>,
-    pub seen: Vec<Sighting>,
+    pub began_with: Option<BootstrapPromise>,
+    pub seen: Vec<ProbeResponse>,
     /// Where somebody may be who did not answer, and why.
     pub silent: Vec<String>,
 }
 
 /// What a node does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    Wait(Waiting),
+pub enum BootstrapAction {
+    Wait(WaitReason),
     Join(ClusterId),
     /// It promises itself to form a cluster, if it still has no promise.
     Propose,
@@ -59,7 +59,7 @@ pub enum Step {
 
 /// Why nothing happens yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Waiting {
+pub enum WaitReason {
     #[error(
         "no core of a cluster was found yet; to form one, set cluster.bootstrap_expect on all cores, \
          or run `quorate node init` on one"
@@ -95,7 +95,7 @@ pub enum Waiting {
     SameName { name: NodeName },
 }
 
-impl Waiting {
+impl WaitReason {
     /// Whether somebody has to do something.
     pub const fn needs_help(&self) -> bool {
         matches!(
@@ -105,13 +105,13 @@ impl Waiting {
     }
 }
 
-impl Forming {
+impl BootstrapState {
     pub const fn new(
         node: NodeId,
         name: NodeName,
         expects: Option<u16>,
         timing: &Timing,
-        planted: Planted,
+        planted: ActiveMutant,
     ) -> Self {
         Self {
             node,
@@ -128,18 +128,23 @@ impl Forming {
     }
 
     /// `promise` is what this node has on its disk now.
-    pub fn step(&mut self, now_ms: u64, promise: Option<&Promise>, round: &Round) -> Step {
+    pub fn step(
+        &mut self,
+        now_ms: u64,
+        promise: Option<&BootstrapPromise>,
+        round: &ProbeRound,
+    ) -> BootstrapAction {
         let others = self.others(&round.seen);
         let present = self.note_present(now_ms, &others, &round.silent);
         if let Some(step) = join(&others) {
             return step;
         }
         let Some(expected) = self.expects else {
-            return Step::Wait(Waiting::ForCluster);
+            return BootstrapAction::Wait(WaitReason::ForCluster);
         };
         // Who answered before this node gave its word may not have heard of it.
         if promise != round.began_with.as_ref() {
-            return Step::Wait(Waiting::ForFounder {
+            return BootstrapAction::Wait(WaitReason::ForFounder {
                 founder: promise.map_or_else(|| self.name.clone(), |it| it.founder_name.clone()),
             });
         }
@@ -155,8 +160,8 @@ impl Forming {
 
     /// Each once, at however many addresses it was met; by what binds it most if it has changed
     /// meanwhile.
-    fn others<'a>(&self, seen: &'a [Sighting]) -> Vec<&'a Sighting> {
-        let mut others: Vec<&Sighting> = seen
+    fn others<'a>(&self, seen: &'a [ProbeResponse]) -> Vec<&'a ProbeResponse> {
+        let mut others: Vec<&ProbeResponse> = seen
             .iter()
             .filter(|it| it.node != self.node && self.counts(it))
             .collect();
@@ -165,12 +170,12 @@ impl Forming {
         others
     }
 
-    fn counts(&self, sighting: &Sighting) -> bool {
+    fn counts(&self, sighting: &ProbeResponse) -> bool {
         sighting.roles.is_core() || self.planted.is(Mutant::ReplicantsCounted)
     }
 
     /// How many there are with this node.
-    fn note_present(&mut self, now_ms: u64, others: &[&Sighting], silent: &[String]) -> usize {
+    fn note_present(&mut self, now_ms: u64, others: &[&ProbeResponse], silent: &[String]) -> usize {
         let mut present: BTreeSet<NodeId> = others.iter().map(|it| it.node).collect();
         present.insert(self.node);
         let count = present.len();
@@ -197,28 +202,28 @@ impl Forming {
     /// The founder's way to enough promises.
     fn gather(
         &self,
-        own: &Promise,
+        own: &BootstrapPromise,
         expected: u16,
-        others: &[&Sighting],
+        others: &[&ProbeResponse],
         has_heard_all: bool,
-    ) -> Step {
+    ) -> BootstrapAction {
         let expected = usize::from(expected);
-        let has_promised = |it: &&&Sighting| {
+        let has_promised = |it: &&&ProbeResponse| {
             it.promise.as_ref() == Some(own)
                 || !it.roles.is_core() && self.planted.is(Mutant::ReplicantsCounted)
         };
         let missing = expected.saturating_sub(1 + others.iter().filter(has_promised).count());
         if missing == 0 {
-            return Step::Form;
+            return BootstrapAction::Form;
         }
-        let mut free: Vec<&&Sighting> = others
+        let mut free: Vec<&&ProbeResponse> = others
             .iter()
             .filter(|it| is_free(it) && it.expects == self.expects)
             .collect();
         free.sort_unstable_by_key(|it| (&it.name, it.node));
         if free.len() >= missing {
             let asked = free.iter().take(missing).map(|it| it.node);
-            return Step::Ask(asked.collect());
+            return BootstrapAction::Ask(asked.collect());
         }
         // Several have begun, and none can have enough. The lowest of them goes on.
         let rivals = others.iter().filter_map(|it| it.promise.as_ref());
@@ -229,9 +234,9 @@ impl Forming {
                 if has_heard_all
                     && (&rival.founder_name, rival.founder) < (&self.name, self.node) =>
             {
-                Step::Release
+                BootstrapAction::Release
             }
-            _ => Step::Wait(Waiting::ForCores {
+            _ => BootstrapAction::Wait(WaitReason::ForCores {
                 present: expected - missing + free.len(),
                 expected: expected as u16,
             }),
@@ -242,16 +247,16 @@ impl Forming {
         &self,
         now_ms: u64,
         expected: u16,
-        others: &[&Sighting],
-        round: &Round,
+        others: &[&ProbeResponse],
+        round: &ProbeRound,
         present: usize,
-    ) -> Step {
+    ) -> BootstrapAction {
         if let Some(reason) = self.misfit(expected, others) {
-            return Step::Wait(reason);
+            return BootstrapAction::Wait(reason);
         }
         if let Some(silent) = round.silent.first() {
             let silent = silent.clone();
-            return Step::Wait(Waiting::ForAnswer { silent });
+            return BootstrapAction::Wait(WaitReason::ForAnswer { silent });
         }
         // Without a number, one was told to form a cluster alone, and does not go on by itself.
         let mut goes_on = others.iter().filter(|it| it.expects.is_some());
@@ -260,7 +265,7 @@ impl Forming {
             (promise.founder == it.node).then(|| it.name.clone())
         });
         if let Some(founder) = founder {
-            return Step::Wait(Waiting::ForFounder { founder });
+            return BootstrapAction::Wait(WaitReason::ForFounder { founder });
         }
         let free = others
             .iter()
@@ -269,76 +274,80 @@ impl Forming {
             let promised = others
                 .iter()
                 .find_map(|it| Some((it, it.promise.as_ref()?)));
-            return Step::Wait(match promised {
-                Some((it, promise)) => Waiting::Promised {
+            return BootstrapAction::Wait(match promised {
+                Some((it, promise)) => WaitReason::Promised {
                     name: it.name.clone(),
                     founder: promise.founder_name.clone(),
                 },
-                None => Waiting::ForCores { present, expected },
+                None => WaitReason::ForCores { present, expected },
             });
         }
         if !self.is_steady(now_ms) {
-            return Step::Wait(Waiting::Steady { present });
+            return BootstrapAction::Wait(WaitReason::Steady { present });
         }
         let lowest = free.map(|it| (&it.name, it.node)).min();
         match lowest {
             Some((name, node)) if (name, node) < (&self.name, self.node) => {
                 let founder = name.clone();
-                Step::Wait(Waiting::ForFounder { founder })
+                BootstrapAction::Wait(WaitReason::ForFounder { founder })
             }
-            _ => Step::Propose,
+            _ => BootstrapAction::Propose,
         }
     }
 
     /// What speaks against forming a cluster with these at all.
-    fn misfit(&self, ours: u16, others: &[&Sighting]) -> Option<Waiting> {
+    fn misfit(&self, ours: u16, others: &[&ProbeResponse]) -> Option<WaitReason> {
         let mut names = BTreeSet::from([&self.name]);
         others.iter().find_map(|it| {
             let name = it.name.clone();
             if !names.insert(&it.name) {
-                return Some(Waiting::SameName { name });
+                return Some(WaitReason::SameName { name });
             }
             if it.is_joining {
-                return Some(Waiting::ForJoiner { name });
+                return Some(WaitReason::ForJoiner { name });
             }
             let theirs = it.expects.filter(|theirs| *theirs != ours)?;
-            Some(Waiting::OtherNumber { name, theirs, ours })
+            Some(WaitReason::OtherNumber { name, theirs, ours })
         })
     }
 }
 
 /// Whether a node that has this promise may give the one that it is asked for.
-pub fn may_promise(held: Option<&Promise>, asked: &Promise, planted: Planted) -> bool {
+pub fn may_promise(
+    held: Option<&BootstrapPromise>,
+    asked: &BootstrapPromise,
+    planted: ActiveMutant,
+) -> bool {
     held.is_none_or(|held| held == asked) || planted.is(Mutant::PromisesToAll)
 }
 
-fn is_free(sighting: &Sighting) -> bool {
+fn is_free(sighting: &ProbeResponse) -> bool {
     sighting.promise.is_none() && !sighting.is_joining && sighting.cluster.is_none()
 }
 
-fn join(others: &[&Sighting]) -> Option<Step> {
+fn join(others: &[&ProbeResponse]) -> Option<BootstrapAction> {
     let clusters: BTreeSet<ClusterId> = others.iter().filter_map(|it| it.cluster).collect();
     let mut clusters = clusters.into_iter();
     let one = clusters.next()?;
     Some(match clusters.next() {
-        Some(other) => Step::Wait(Waiting::TwoClusters { one, other }),
-        None => Step::Join(one),
+        Some(other) => BootstrapAction::Wait(WaitReason::TwoClusters { one, other }),
+        None => BootstrapAction::Join(one),
     })
 }
 
 /// Who has given its word to another node keeps it for as long as that does.
-fn follow(given: &Promise, others: &[&Sighting]) -> Step {
+fn follow(given: &BootstrapPromise, others: &[&ProbeResponse]) -> BootstrapAction {
     let founder = given.founder_name.clone();
-    let is_founder = |it: &&&Sighting| it.node == given.founder;
+    let is_founder = |it: &&&ProbeResponse| it.node == given.founder;
     match others.iter().find(is_founder) {
         // One that is joining may come back to it.
         Some(seen) if seen.promise.as_ref() == Some(given) || seen.is_joining => {
-            Step::Wait(Waiting::ForFounder { founder })
+            BootstrapAction::Wait(WaitReason::ForFounder { founder })
         }
-        Some(_) => Step::Release,
+        Some(_) => BootstrapAction::Release,
         // A name is one node's: this one has lost its disk, and what it was to form with that.
-        None if others.iter().any(|it| it.name == founder) => Step::Release,
-        None => Step::Wait(Waiting::FounderSilent { founder }),
+        None if others.iter().any(|it| it.name == founder) => BootstrapAction::Release,
+        None => BootstrapAction::Wait(WaitReason::FounderSilent { founder }),
     }
 }
 

@@ -6,7 +6,7 @@ use crate::ids::NodeId;
 
 /// The voters of the Raft group, and which of them answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CoreTier {
+pub struct VoterHealth {
     pub voters: BTreeSet<NodeId>,
     pub alive: BTreeSet<NodeId>,
 }
@@ -36,7 +36,7 @@ pub enum LeaveRefusal {
     StillAlive,
 }
 
-impl CoreTier {
+impl VoterHealth {
     fn alive_voters(&self) -> usize {
         self.voters.intersection(&self.alive).count()
     }
@@ -58,7 +58,7 @@ impl CoreTier {
 
 /// Whether a live node may leave of its own will. A node that is no voter
 /// (replicant, learner) always may, if the leave can be decided.
-pub fn check_leave(tier: &CoreTier, node: NodeId) -> Result<(), LeaveRefusal> {
+pub fn check_leave(tier: &VoterHealth, node: NodeId) -> Result<(), LeaveRefusal> {
     check_quorum(tier)?;
     if tier.voters.contains(&node) {
         check_remaining(&tier.without(node))?;
@@ -68,7 +68,11 @@ pub fn check_leave(tier: &CoreTier, node: NodeId) -> Result<(), LeaveRefusal> {
 
 /// Whether a node that is gone may be removed by the others. `answers` says
 /// whether it was heard of within its lease.
-pub fn check_force_leave(tier: &CoreTier, node: NodeId, answers: bool) -> Result<(), LeaveRefusal> {
+pub fn check_force_leave(
+    tier: &VoterHealth,
+    node: NodeId,
+    answers: bool,
+) -> Result<(), LeaveRefusal> {
     if answers {
         return Err(LeaveRefusal::StillAlive);
     }
@@ -79,7 +83,7 @@ pub fn check_force_leave(tier: &CoreTier, node: NodeId, answers: bool) -> Result
     Ok(())
 }
 
-fn check_quorum(tier: &CoreTier) -> Result<(), LeaveRefusal> {
+fn check_quorum(tier: &VoterHealth) -> Result<(), LeaveRefusal> {
     let (alive, voters) = (tier.alive_voters(), tier.voters.len());
     let needed = majority(voters);
     if alive < needed {
@@ -92,7 +96,7 @@ fn check_quorum(tier: &CoreTier) -> Result<(), LeaveRefusal> {
     Ok(())
 }
 
-fn check_remaining(rest: &CoreTier) -> Result<(), LeaveRefusal> {
+fn check_remaining(rest: &VoterHealth) -> Result<(), LeaveRefusal> {
     let (alive, voters) = (rest.alive_voters(), rest.voters.len());
     let needed = majority(voters);
     if voters == 0 {
@@ -116,14 +120,14 @@ pub(super) const fn majority(voters: usize) -> usize {
 mod tests {
     use super::*;
 
-    fn tier(voters: u64, dead: &[u64]) -> CoreTier {
+    fn tier(voters: u64, dead: &[u64]) -> VoterHealth {
         let voters: BTreeSet<_> = (1..=voters).map(NodeId::new).collect();
         let alive = voters
             .iter()
             .copied()
             .filter(|node| !dead.contains(&node.get()))
             .collect();
-        CoreTier { voters, alive }
+        VoterHealth { voters, alive }
     }
 
     #[test]

@@ -14,10 +14,10 @@ mod token;
 
 pub use autoclean::{AutocleanPolicy, to_forget};
 pub use claim::{ClaimRefusal, check_claim, check_release, is_fenced};
-pub use forming::{Forming, Round, Step, Waiting, may_promise};
+pub use forming::{BootstrapAction, BootstrapState, ProbeRound, WaitReason, may_promise};
 pub use join::{JoinRefusal, check_join};
-pub use leave::{CoreTier, LeaveRefusal, check_force_leave, check_leave};
+pub use leave::{LeaveRefusal, VoterHealth, check_force_leave, check_leave};
 pub use proposing::may_replicant_propose;
 pub(crate) use slot::{lowest_free_slot, misplaced};
-pub use tier::{RaftTier, TierStep, next_step};
+pub use tier::{RaftMembership, ReconcileStep, next_step};
 pub use token::{TokenRefusal, check_token};

@@ -7,7 +7,7 @@ use crate::ids::NodeId;
 
 /// The Raft group as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RaftTier {
+pub struct RaftMembership {
     pub leader: NodeId,
     pub voters: BTreeSet<NodeId>,
     pub learners: BTreeSet<NodeId>,
@@ -22,7 +22,7 @@ pub struct RaftTier {
 /// One change of the group or of the members; the next one is asked for when it
 /// is committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TierStep {
+pub enum ReconcileStep {
     AddLearner(NodeId),
     /// These are all voters then: one more than now.
     Promote {
@@ -44,14 +44,14 @@ pub enum TierStep {
 /// group. All that go do so before anybody comes, and the leader last of them.
 pub fn next_step<'a>(
     members: impl Iterator<Item = &'a Member>,
-    raft: &RaftTier,
-) -> Option<TierStep> {
+    raft: &RaftMembership,
+) -> Option<ReconcileStep> {
     let mut members: Vec<&Member> = members.collect();
     members.sort_unstable_by_key(|member| member.id);
     removal(&members, raft).or_else(|| addition(&members, raft))
 }
 
-fn removal(members: &[&Member], raft: &RaftTier) -> Option<TierStep> {
+fn removal(members: &[&Member], raft: &RaftMembership) -> Option<ReconcileStep> {
     let is_core = |node| members.iter().any(|m| m.id == node && m.roles.is_core());
     let stays = |node| members.iter().any(|m| m.id == node && m.is_staying_core());
     let voters = raft.voters.difference(&raft.lingering).copied();
@@ -61,11 +61,11 @@ fn removal(members: &[&Member], raft: &RaftTier) -> Option<TierStep> {
         return demotion(voter, raft);
     }
     if let Some(node) = retired(members, raft) {
-        return Some(TierStep::Remove(node));
+        return Some(ReconcileStep::Remove(node));
     }
     let mut learners = raft.learners.difference(&raft.voters).copied();
     if let Some(learner) = learners.find(|node| !is_core(*node)) {
-        return Some(TierStep::RemoveLearner(learner));
+        return Some(ReconcileStep::RemoveLearner(learner));
     }
     outdated
         .find(is_leader)
@@ -74,7 +74,7 @@ fn removal(members: &[&Member], raft: &RaftTier) -> Option<TierStep> {
 
 /// A core only while another stays: `apply` would refuse to remove the last one,
 /// however often it is asked.
-fn retired(members: &[&Member], raft: &RaftTier) -> Option<NodeId> {
+fn retired(members: &[&Member], raft: &RaftMembership) -> Option<NodeId> {
     let some_stay = members.iter().any(|member| member.is_staying_core());
     let is_free = |member: &&&Member| {
         let has_vote = raft.voters.contains(&member.id);
@@ -85,25 +85,25 @@ fn retired(members: &[&Member], raft: &RaftTier) -> Option<NodeId> {
 }
 
 /// Not of the last voter: a group without any could never change again.
-fn demotion(voter: NodeId, raft: &RaftTier) -> Option<TierStep> {
+fn demotion(voter: NodeId, raft: &RaftMembership) -> Option<ReconcileStep> {
     let mut voters = raft.voters.clone();
     voters.remove(&voter);
-    (!voters.is_empty()).then_some(TierStep::Demote { voters })
+    (!voters.is_empty()).then_some(ReconcileStep::Demote { voters })
 }
 
 /// A core that is down is added as a learner, which holds nobody up, and waits
 /// for its vote until it is up and has caught up.
-fn addition(members: &[&Member], raft: &RaftTier) -> Option<TierStep> {
+fn addition(members: &[&Member], raft: &RaftMembership) -> Option<ReconcileStep> {
     let staying = members.iter().filter(|member| member.is_staying_core());
     let mut missing = staying.filter(|core| !raft.voters.contains(&core.id));
     missing.find_map(|core| {
         if !raft.learners.contains(&core.id) {
-            return Some(TierStep::AddLearner(core.id));
+            return Some(ReconcileStep::AddLearner(core.id));
         }
         (core.is_up() && raft.caught_up.contains(&core.id)).then(|| {
             let mut voters = raft.voters.clone();
             voters.insert(core.id);
-            TierStep::Promote { voters }
+            ReconcileStep::Promote { voters }
         })
     })
 }
@@ -122,9 +122,9 @@ mod tests {
     }
 
     /// Everybody has caught up.
-    fn tier(leader: u64, voters: &[u64], learners: &[u64]) -> RaftTier {
+    fn tier(leader: u64, voters: &[u64], learners: &[u64]) -> RaftMembership {
         let (voters, learners) = (nodes(voters), nodes(learners));
-        RaftTier {
+        RaftMembership {
             leader: NodeId::new(leader),
             caught_up: voters.union(&learners).copied().collect(),
             needed: BTreeSet::new(),
@@ -140,26 +140,26 @@ mod tests {
             .collect()
     }
 
-    fn step(members: &[Member], raft: &RaftTier) -> Option<TierStep> {
+    fn step(members: &[Member], raft: &RaftMembership) -> Option<ReconcileStep> {
         next_step(members.iter(), raft)
     }
 
-    fn promote(voters: &[u64]) -> Option<TierStep> {
+    fn promote(voters: &[u64]) -> Option<ReconcileStep> {
         let voters = nodes(voters);
-        Some(TierStep::Promote { voters })
+        Some(ReconcileStep::Promote { voters })
     }
 
-    fn demote(voters: &[u64]) -> Option<TierStep> {
+    fn demote(voters: &[u64]) -> Option<ReconcileStep> {
         let voters = nodes(voters);
-        Some(TierStep::Demote { voters })
+        Some(ReconcileStep::Demote { voters })
     }
 
     #[test]
     fn one_step_at_a_time() {
-        let add = |id| Some(TierStep::AddLearner(NodeId::new(id)));
-        let remove = |id| Some(TierStep::RemoveLearner(NodeId::new(id)));
+        let add = |id| Some(ReconcileStep::AddLearner(NodeId::new(id)));
+        let remove = |id| Some(ReconcileStep::RemoveLearner(NodeId::new(id)));
         // Cores of the members table, leader, voters, learners.
-        type Row<'a> = (&'a [u64], u64, &'a [u64], &'a [u64], Option<TierStep>);
+        type Row<'a> = (&'a [u64], u64, &'a [u64], &'a [u64], Option<ReconcileStep>);
         let table: [Row<'_>; 16] = [
             (&[1, 2, 3], 1, &[1, 2, 3], &[], None),
             (&[1, 2, 3], 1, &[1], &[], add(2)),
@@ -200,7 +200,7 @@ mod tests {
         // Down costs nobody the vote it has, nor the place of a learner.
         assert_eq!(step(&members, &tier(1, &[1, 2, 3], &[])), None);
         let added = step(&members, &tier(1, &[1, 2], &[]));
-        assert_eq!(added, Some(TierStep::AddLearner(NodeId::new(3))));
+        assert_eq!(added, Some(ReconcileStep::AddLearner(NodeId::new(3))));
     }
 
     #[test]
@@ -208,7 +208,7 @@ mod tests {
         let members = cores(&[1, 3]);
         let mut raft = tier(1, &[1, 2], &[]);
         raft.lingering = nodes(&[2]);
-        let add = Some(TierStep::AddLearner(NodeId::new(3)));
+        let add = Some(ReconcileStep::AddLearner(NodeId::new(3)));
         assert_eq!(step(&members, &raft), add);
         raft.learners = nodes(&[3]);
         assert_eq!(step(&members, &raft), None);
@@ -239,9 +239,9 @@ mod tests {
 
     #[test]
     fn who_is_to_leave_goes_vote_first() {
-        let remove = |id| Some(TierStep::Remove(NodeId::new(id)));
-        let remove_learner = |id| Some(TierStep::RemoveLearner(NodeId::new(id)));
-        let add = |id| Some(TierStep::AddLearner(NodeId::new(id)));
+        let remove = |id| Some(ReconcileStep::Remove(NodeId::new(id)));
+        let remove_learner = |id| Some(ReconcileStep::RemoveLearner(NodeId::new(id)));
+        let add = |id| Some(ReconcileStep::AddLearner(NodeId::new(id)));
         // Cores, those to leave, leader, voters, learners.
         type Row<'a> = (
             &'a [u64],
@@ -249,7 +249,7 @@ mod tests {
             u64,
             &'a [u64],
             &'a [u64],
-            Option<TierStep>,
+            Option<ReconcileStep>,
         );
         let table: [Row<'_>; 17] = [
             // A group of two: the one to leave helps to commit its own end.
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn a_replicant_that_is_to_leave_is_removed_at_once() {
-        let remove = Some(TierStep::Remove(NodeId::new(2)));
+        let remove = Some(ReconcileStep::Remove(NodeId::new(2)));
         let mut members = retiring(&[1, 2], &[2]);
         members[1].roles = Roles::Replicant;
         assert_eq!(step(&members, &tier(1, &[1], &[])), remove);
@@ -301,20 +301,20 @@ mod tests {
 
     /// What the members and the group are after the step. Everybody catches up at once, and a
     /// leader that lost its vote is followed by the voter with the highest id.
-    fn take(members: &mut Vec<Member>, raft: &mut RaftTier, step: TierStep) {
+    fn take(members: &mut Vec<Member>, raft: &mut RaftMembership, step: ReconcileStep) {
         let before = raft.voters.clone();
         match step {
-            TierStep::AddLearner(node) => {
+            ReconcileStep::AddLearner(node) => {
                 assert!(!before.contains(&node) && raft.learners.insert(node));
                 raft.caught_up.insert(node);
             }
-            TierStep::Promote { voters } => {
+            ReconcileStep::Promote { voters } => {
                 let added: Vec<_> = voters.difference(&before).copied().collect();
                 assert!(before.is_subset(&voters) && added.len() == 1, "{voters:?}");
                 assert!(raft.learners.remove(&added[0]), "{voters:?}");
                 raft.voters = voters;
             }
-            TierStep::Demote { voters } => {
+            ReconcileStep::Demote { voters } => {
                 let removed: Vec<_> = before.difference(&voters).copied().collect();
                 assert!(
                     voters.is_subset(&before) && removed.len() == 1,
@@ -323,13 +323,13 @@ mod tests {
                 raft.learners.insert(removed[0]);
                 raft.voters = voters;
             }
-            TierStep::Remove(node) => {
+            ReconcileStep::Remove(node) => {
                 let at = members.iter().position(|member| member.id == node);
                 let removed = members.remove(at.unwrap());
                 assert!(removed.retiring && !before.contains(&node), "{removed:?}");
                 assert!(members.iter().any(|member| member.roles.is_core()));
             }
-            TierStep::RemoveLearner(node) => assert!(raft.learners.remove(&node)),
+            ReconcileStep::RemoveLearner(node) => assert!(raft.learners.remove(&node)),
         }
         assert!(!raft.voters.is_empty());
         if !raft.voters.contains(&raft.leader) {
@@ -338,7 +338,7 @@ mod tests {
     }
 
     /// Takes steps until none is left.
-    fn settle(members: &mut Vec<Member>, raft: &mut RaftTier) {
+    fn settle(members: &mut Vec<Member>, raft: &mut RaftMembership) {
         for _ in 0..64 {
             let Some(step) = step(members, raft) else {
                 return;
@@ -349,7 +349,7 @@ mod tests {
     }
 
     /// Cores and replicants, some of them to leave, and any group at all.
-    fn any_start() -> impl Strategy<Value = (Vec<Member>, RaftTier)> {
+    fn any_start() -> impl Strategy<Value = (Vec<Member>, RaftMembership)> {
         let ids = |least| prop::collection::btree_set(1..9_u64, least..8);
         let leader = any::<prop::sample::Index>();
         (ids(1), ids(0), ids(0), ids(1), ids(0), leader).prop_map(

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::authority::{Authority, SecretKey};
+use crate::cluster::authority::{CertificateAuthority, SecretKey};
 use crate::cluster::event::EventKind;
 use crate::ids::NodeId;
 use crate::limits::{MAX_AUTHORITIES, MAX_AUTHORITY_CERTIFICATE_BYTES, MAX_AUTHORITY_KEY_BYTES};
 use crate::state::apply::execute::{Decision, Execution, too_large};
-use crate::state::reply::{Bound, Rejection, Reply};
+use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 impl Execution<'_> {
     pub(in crate::state) fn add_authority(
@@ -18,12 +18,15 @@ impl Execution<'_> {
     ) -> Decision {
         if certificate.len() > MAX_AUTHORITY_CERTIFICATE_BYTES {
             let limit = MAX_AUTHORITY_CERTIFICATE_BYTES;
-            return Err(too_large(Bound::AuthorityCertificate, limit));
+            return Err(too_large(CommandLimit::AuthorityCertificate, limit));
         }
         if key.as_bytes().len() > MAX_AUTHORITY_KEY_BYTES {
-            return Err(too_large(Bound::AuthorityKey, MAX_AUTHORITY_KEY_BYTES));
+            return Err(too_large(
+                CommandLimit::AuthorityKey,
+                MAX_AUTHORITY_KEY_BYTES,
+            ));
         }
-        let authority = Authority {
+        let authority = CertificateAuthority {
             certificate: certificate.to_vec(),
             key: key.clone(),
         };

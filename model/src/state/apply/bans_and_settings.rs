@@ -4,18 +4,18 @@ use crate::cluster::ban::{Ban, BanSubject};
 use crate::limits;
 use crate::state::apply::execute::{Decision, Execution, too_large};
 use crate::state::change::Change;
-use crate::state::reply::{Bound, Reply};
+use crate::state::reply::{CommandLimit, Reply};
 
 impl Execution<'_> {
     pub(in crate::state) fn ban(&mut self, subject: &BanSubject, ban: &Ban) -> Decision {
         if !subject.is_within_limits() || ban.reason.len() > limits::MAX_BAN_TEXT_BYTES {
-            return Err(too_large(Bound::BanText, limits::MAX_BAN_TEXT_BYTES));
+            return Err(too_large(CommandLimit::BanText, limits::MAX_BAN_TEXT_BYTES));
         }
         let is_new = self.view.ban(subject).is_none();
         if is_new && self.view.ban_count() >= limits::MAX_BANS {
             self.clear_bans_that_are_over();
             if self.view.ban_count() >= limits::MAX_BANS {
-                return Err(too_large(Bound::Bans, limits::MAX_BANS));
+                return Err(too_large(CommandLimit::Bans, limits::MAX_BANS));
             }
         }
         let (subject, ban) = (subject.clone(), ban.clone());
@@ -42,15 +42,18 @@ impl Execution<'_> {
 
     pub(in crate::state) fn set_setting(&mut self, key: &str, value: &str) -> Decision {
         if key.len() > limits::MAX_SETTING_KEY_BYTES {
-            return Err(too_large(Bound::SettingKey, limits::MAX_SETTING_KEY_BYTES));
+            return Err(too_large(
+                CommandLimit::SettingKey,
+                limits::MAX_SETTING_KEY_BYTES,
+            ));
         }
         if value.len() > limits::MAX_SETTING_VALUE_BYTES {
             let limit = limits::MAX_SETTING_VALUE_BYTES;
-            return Err(too_large(Bound::SettingValue, limit));
+            return Err(too_large(CommandLimit::SettingValue, limit));
         }
         let is_new = self.view.setting(key).is_none();
         if is_new && self.view.setting_count() >= limits::MAX_SETTINGS {
-            return Err(too_large(Bound::Settings, limits::MAX_SETTINGS));
+            return Err(too_large(CommandLimit::Settings, limits::MAX_SETTINGS));
         }
         if self.is_skewed() {
             return Ok(Reply::Done);

@@ -7,10 +7,10 @@ use crate::limits::{MAX_HANDED_BYTES, MAX_WILL_BYTES};
 use crate::mutant::Mutant;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::session::will::{KeptWill, Will};
+use crate::session::will::{StoredWill, Will};
 use crate::state::apply::execute::{Decision, Execution, too_large};
 use crate::state::notice::Notice;
-use crate::state::reply::{Bound, Rejection, Reply};
+use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 /// How many wills one offer tells of.
 const MAX_OFFERED: usize = 1_000;
@@ -73,10 +73,10 @@ impl Execution<'_> {
             return Err(Rejection::ClaimLost { current });
         }
         if let Some(will) = will
-            && self.core.will_bytes() + KeptWill::of(will, self.revision).weight(client)
+            && self.core.will_bytes() + StoredWill::of(will, self.revision).weight(client)
                 > MAX_WILL_BYTES
         {
-            return Err(too_large(Bound::Wills, MAX_WILL_BYTES));
+            return Err(too_large(CommandLimit::Wills, MAX_WILL_BYTES));
         }
         self.handed_bytes += handed;
         Ok(())
@@ -104,7 +104,7 @@ impl Execution<'_> {
         let inherited = self.core.remove_will(client);
         if let Some(will) = will {
             self.core
-                .set_will(client, KeptWill::of(will, self.revision));
+                .set_will(client, StoredWill::of(will, self.revision));
         }
         (epoch, inherited.map(|kept| kept.will))
     }
@@ -154,7 +154,7 @@ impl Execution<'_> {
             };
             self.notices.push((to, notice));
             let due = Some(self.time.plus_millis(OFFERED_AGAIN_MS));
-            self.core.set_will(&client, KeptWill { due, ..kept });
+            self.core.set_will(&client, StoredWill { due, ..kept });
         }
         Ok(Reply::Done)
     }

@@ -3,13 +3,13 @@
 use crate::cluster::event::{Event, EventKind};
 use crate::ids::{NodeId, Origin, Revision, Timestamp};
 use crate::limits::MAX_ROUTE_BYTES;
-use crate::mutant::{Mutant, Planted};
-use crate::retained::{Message, Retained, RetainedBound};
+use crate::mutant::{ActiveMutant, Mutant};
+use crate::retained::{Message, Retained, RetainedQuota};
 use crate::state::change::Change;
 use crate::state::command::Command;
 use crate::state::core_tables::CoreTables;
 use crate::state::notice::Notice;
-use crate::state::reply::{Bound, Rejection, Reply};
+use crate::state::reply::{CommandLimit, Rejection, Reply};
 use crate::state::view::ClusterView;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
@@ -27,7 +27,7 @@ pub(in crate::state) struct Execution<'a> {
     pub(in crate::state) handed_bytes: usize,
     /// Of the whole entry.
     pub(in crate::state) sessions_begun: &'a mut u64,
-    pub(in crate::state) planted: Planted,
+    pub(in crate::state) planted: ActiveMutant,
     pub(in crate::state) hash_seed: u64,
 }
 
@@ -166,7 +166,7 @@ impl Execution<'_> {
         }
         if !self.view.has_route(origin.node, filter) {
             if !self.view.has_room_for(filter) {
-                return Err(too_large(Bound::Routes, MAX_ROUTE_BYTES));
+                return Err(too_large(CommandLimit::Routes, MAX_ROUTE_BYTES));
             }
             let filter = filter.clone();
             self.emit(Change::RouteAdded { origin, filter });
@@ -183,7 +183,7 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    fn retain(&mut self, topic: &TopicName, message: &Message, within: RetainedBound) -> Decision {
+    fn retain(&mut self, topic: &TopicName, message: &Message, within: RetainedQuota) -> Decision {
         self.view
             .check_retained(topic, message, within)
             .map_err(|(what, limit)| Rejection::TooLarge { what, limit })?;
@@ -213,7 +213,7 @@ impl Execution<'_> {
     }
 }
 
-pub(in crate::state) fn too_large(what: Bound, limit: usize) -> Rejection {
+pub(in crate::state) fn too_large(what: CommandLimit, limit: usize) -> Rejection {
     let limit = limit as u64;
     Rejection::TooLarge { what, limit }
 }

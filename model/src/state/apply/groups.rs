@@ -4,12 +4,12 @@
 //! Such a group has a session of its own, under its shared filter, that no node serves. The leaders of
 //! the log's shards deal its messages to the nodes that have members, and note how far it is.
 
-use crate::ids::{Epoch, MessageNumber, NodeId, Revision, SessionId, Timestamp};
+use crate::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
-use crate::session::cursors::Positions;
+use crate::session::cursors::CompactCursors;
 use crate::session::{
-    FOR_EVER_S, KeptSession, KeptSubscription, Position, SubscriptionTerms, is_for_group,
+    Cursor, FOR_EVER_S, PersistentSession, PersistentSubscription, SubscriptionParams, is_for_group,
 };
 use crate::state::ClusterState;
 use crate::state::apply::execute::Execution;
@@ -22,11 +22,11 @@ const LOOK_AGAIN_MS: u64 = 60_000;
 
 /// How far a group is in one shard of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupStand {
+pub struct GroupCursor {
     /// Messages of later entries are for it, and no others.
     pub since: Revision,
     /// It is done with all messages before this one.
-    pub next: MessageNumber,
+    pub next: Offset,
 }
 
 impl Execution<'_> {
@@ -35,10 +35,14 @@ impl Execution<'_> {
         &mut self,
         client: &ClientId,
         filter: &TopicFilter,
-        (before, now): (Option<KeptSubscription>, Option<KeptSubscription>),
+        (before, now): (
+            Option<PersistentSubscription>,
+            Option<PersistentSubscription>,
+        ),
     ) {
-        let is_member =
-            |kept: Option<KeptSubscription>| kept.is_some_and(|it| is_for_group(filter, it.terms));
+        let is_member = |kept: Option<PersistentSubscription>| {
+            kept.is_some_and(|it| is_for_group(filter, it.terms))
+        };
         match (is_member(before), is_member(now)) {
             (false, true) => self.join_group(client, filter),
             (true, false) => self.leave_group(filter),
@@ -61,29 +65,29 @@ impl Execution<'_> {
     fn begin_group(&mut self, client: &ClientId, group: &ClientId, filter: &TopicFilter) {
         let member = self.core.rows.sessions.get(client);
         let positions = member.into_iter().flat_map(|it| it.positions.iter());
-        let positions = positions.map(|position| Position {
+        let positions = positions.map(|position| Cursor {
             sent: position.next,
             received: Vec::new(),
             ..position
         });
-        let positions: Vec<Position> = positions.collect();
+        let positions: Vec<Cursor> = positions.collect();
         *self.sessions_begun += 1;
-        let session = KeptSession {
+        let session = PersistentSession {
             id: SessionId::begun(self.revision, *self.sessions_begun),
             epoch: Epoch::new(self.revision),
             user: None,
             expiry_s: FOR_EVER_S,
             ends: Some(Timestamp::NEVER),
-            positions: Positions::of(&positions),
+            positions: CompactCursors::of(&positions),
             seen: self.time,
             taken: Box::default(),
             awaited: None,
         };
         self.core.set_session(group, session);
         let shared = filter.unshared();
-        let subscription = KeptSubscription {
+        let subscription = PersistentSubscription {
             since: self.revision,
-            terms: SubscriptionTerms {
+            terms: SubscriptionParams {
                 qos: QoS::ExactlyOnce,
                 no_local: false,
                 retain_as_published: true,
@@ -125,13 +129,13 @@ impl Execution<'_> {
 }
 
 impl CoreTables {
-    pub(in crate::state) fn group(&self, filter: &TopicFilter, shard: u8) -> Option<GroupStand> {
+    pub(in crate::state) fn group(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
         let group = ClientId::of_group(filter);
         let session = self.rows.sessions.get(&group)?;
         let kept = self.subscription(&group, &filter.unshared())?;
         let mut positions = session.positions.iter();
         let position = positions.find(|position| position.shard == shard);
-        Some(GroupStand {
+        Some(GroupCursor {
             since: kept.since,
             next: position.map_or_else(Default::default, |position| position.next),
         })
@@ -140,7 +144,7 @@ impl CoreTables {
 
 impl ClusterState {
     /// None unless the log has messages for that group.
-    pub fn group(&self, filter: &TopicFilter, shard: u8) -> Option<GroupStand> {
+    pub fn group(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
         self.core.group(filter, shard)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::candidate::{Admission, Candidate};
+use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::event::EventKind;
 use crate::cluster::member::{Liveness, Member, attributes_beyond_limits};
 use crate::cluster::rules;
@@ -41,7 +41,7 @@ impl Execution<'_> {
     pub(in crate::state) fn add_member(
         &mut self,
         candidate: &Candidate,
-        admission: Admission,
+        admission: JoinCredential,
     ) -> Decision {
         let member = self.view.member(candidate.id).cloned();
         // What let the member in may have expired since, or be revoked: from then on

@@ -1,24 +1,22 @@
 //! Sessions that the cluster keeps.
 
 use crate::cluster::rules;
-use crate::ids::{
-    Epoch, Incarnation, MessageNumber, NodeId, Origin, Revision, SessionId, Timestamp,
-};
+use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
 use crate::limits::{MAX_ROUTE_BYTES, MAX_SESSION_BYTES};
 use crate::mutant::Mutant;
 use crate::session::client_id::ClientId;
-use crate::session::cursors::Positions;
+use crate::session::cursors::CompactCursors;
 use crate::session::{
-    Awaited, Entrance, KeptSession, KeptSubscription, LEAVE_MS, Position, Progress, SessionWish,
-    Subscription, SubscriptionWish, is_for_group, is_logged,
+    Awaited, Cursor, LEAVE_MS, PersistentSession, PersistentSubscription, SessionCheckpoint,
+    SessionGrant, SessionRequest, Subscription, SubscriptionRequest, is_for_group, is_logged,
 };
 use crate::state::ClusterState;
 use crate::state::apply::execute::{Decision, Execution, too_large};
 use crate::state::change::Change;
 use crate::state::core_tables::CoreTables;
 use crate::state::notice::Notice;
-use crate::state::reply::{Bound, Rejection, Reply};
-use crate::state::session_scan::KeptSessions;
+use crate::state::reply::{CommandLimit, Rejection, Reply};
+use crate::state::session_scan::SessionsSnapshot;
 use crate::topic::filter::TopicFilter;
 
 /// How long the node that serves a session has to end it by itself.
@@ -32,7 +30,7 @@ impl Execution<'_> {
     pub(in crate::state) fn claim_session(
         &mut self,
         client: &ClientId,
-        wish: &SessionWish,
+        wish: &SessionRequest,
     ) -> Decision {
         let kept = self.core.rows.sessions.get(client);
         let kept = kept.filter(|kept| !kept.is_over(self.time)).cloned();
@@ -60,9 +58,9 @@ impl Execution<'_> {
         {
             return Ok(Reply::Awaited);
         }
-        let weight = KeptSession::ROW_BYTES + client.as_str().len() + wish.bytes();
+        let weight = PersistentSession::ROW_BYTES + client.as_str().len() + wish.bytes();
         if kept.is_none() && !self.core.sessions.has_room_for(weight) {
-            return Err(too_large(Bound::Sessions, MAX_SESSION_BYTES));
+            return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
         }
         if kept.is_none() {
             self.end_session(client);
@@ -82,13 +80,13 @@ impl Execution<'_> {
         let is_lost = was_connected && reader.is_some_and(|reader| reader != self.origin.node);
         let mut session = kept.unwrap_or_else(|| {
             *self.sessions_begun += 1;
-            KeptSession {
+            PersistentSession {
                 id: SessionId::begun(self.revision, *self.sessions_begun),
                 epoch,
                 user: wish.user.as_deref().map(Box::from),
                 expiry_s: 0,
                 ends: None,
-                positions: Positions::of(&wish.positions),
+                positions: CompactCursors::of(&wish.positions),
                 seen: self.time,
                 taken: Box::default(),
                 awaited: None,
@@ -99,7 +97,7 @@ impl Execution<'_> {
         }
         (session.epoch, session.expiry_s, session.ends) = (epoch, wish.expiry_s, None);
         session.awaited = None;
-        let entrance = Entrance {
+        let entrance = SessionGrant {
             epoch,
             session: session.id,
             before,
@@ -120,7 +118,7 @@ impl Execution<'_> {
 
     /// Whether another node has to leave the session first. It is told to, and has a while for it,
     /// whoever asks meanwhile.
-    fn has_to_wait(&mut self, client: &ClientId, kept: &KeptSession) -> bool {
+    fn has_to_wait(&mut self, client: &ClientId, kept: &PersistentSession) -> bool {
         let owner = self.core.owner(client).copied();
         let owner = owner.filter(|owner| owner.node != self.origin.node);
         let Some(owner) = owner.filter(|_| kept.ends.is_none()) else {
@@ -191,26 +189,26 @@ impl Execution<'_> {
     pub(in crate::state) fn subscribe(
         &mut self,
         client: &ClientId,
-        wish: &SubscriptionWish,
+        wish: &SubscriptionRequest,
     ) -> Decision {
         self.check_served(client, wish.epoch)?;
         let Subscription { filter, terms, .. } = &wish.subscription;
         let before = self.core.subscription(client, filter);
         let was_logged = before.is_some_and(|before| is_logged(filter, before.terms));
         let is_logged = is_logged(filter, *terms);
-        let weight = KeptSubscription::weight(client, filter);
+        let weight = PersistentSubscription::weight(client, filter);
         if before.is_none() && !self.core.sessions.has_room_for(weight) {
-            return Err(too_large(Bound::Sessions, MAX_SESSION_BYTES));
+            return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
         }
         if (is_logged && !was_logged || is_for_group(filter, *terms))
             && !self.view.has_room_for(filter)
         {
-            return Err(too_large(Bound::Routes, MAX_ROUTE_BYTES));
+            return Err(too_large(CommandLimit::Routes, MAX_ROUTE_BYTES));
         }
         let was_for_group = before.is_some_and(|before| is_for_group(filter, before.terms));
         let is_same = is_logged == was_logged && is_for_group(filter, *terms) == was_for_group;
         let since = before.filter(|_| is_same);
-        let kept = KeptSubscription {
+        let kept = PersistentSubscription {
             since: since.map_or(self.revision, |before| before.since),
             terms: *terms,
         };
@@ -253,7 +251,7 @@ impl Execution<'_> {
         &mut self,
         client: &ClientId,
         epoch: Epoch,
-        progress: &Progress,
+        progress: &SessionCheckpoint,
     ) -> Decision {
         self.check_served(client, epoch)?;
         let goes_back =
@@ -262,7 +260,7 @@ impl Execution<'_> {
         self.core.change_session(client, |session| {
             session.advance(progress, time);
             if goes_back {
-                let halve = |it: &mut Position| it.next = MessageNumber::new(it.next.get() / 2);
+                let halve = |it: &mut Cursor| it.next = Offset::new(it.next.get() / 2);
                 let positions = &mut session.positions;
                 positions.change(|positions| positions.iter_mut().for_each(halve));
             }
@@ -299,7 +297,7 @@ impl Execution<'_> {
     pub(in crate::state) fn pass_over(
         &mut self,
         shard: u8,
-        sessions: &[(ClientId, MessageNumber)],
+        sessions: &[(ClientId, Offset)],
         is_loss: bool,
     ) -> Decision {
         // No claim has this one: each is of an entry of its own.
@@ -376,7 +374,7 @@ impl CoreTables {
             return 0;
         }
         self.subscriptions_of(client)
-            .map(|it| KeptSubscription::weight(client, &it.filter))
+            .map(|it| PersistentSubscription::weight(client, &it.filter))
             .sum()
     }
 
@@ -384,7 +382,7 @@ impl CoreTables {
         &self,
         client: &ClientId,
         filter: &TopicFilter,
-    ) -> Option<KeptSubscription> {
+    ) -> Option<PersistentSubscription> {
         let key = (client.clone(), filter.clone());
         self.rows.subscriptions.get(&key).copied()
     }
@@ -417,7 +415,7 @@ impl CoreTables {
         &mut self,
         client: &ClientId,
         filter: &TopicFilter,
-        kept: KeptSubscription,
+        kept: PersistentSubscription,
     ) {
         let key = (self.own_id(client), filter.clone());
         if self.rows.subscriptions.insert(key, kept).is_none() {
@@ -429,14 +427,14 @@ impl CoreTables {
         &mut self,
         client: &ClientId,
         filter: &TopicFilter,
-    ) -> Option<KeptSubscription> {
+    ) -> Option<PersistentSubscription> {
         let key = (client.clone(), filter.clone());
         let removed = self.rows.subscriptions.remove(&key)?;
         self.sessions.remove_subscription(client, filter);
         Some(removed)
     }
 
-    pub(in crate::state) fn set_session(&mut self, client: &ClientId, session: KeptSession) {
+    pub(in crate::state) fn set_session(&mut self, client: &ClientId, session: PersistentSession) {
         let client = self.own_id(client);
         if let Some(before) = self.rows.sessions.get(&client) {
             self.sessions.remove_session(&client, before);
@@ -454,7 +452,7 @@ impl CoreTables {
     pub(in crate::state) fn change_session(
         &mut self,
         client: &ClientId,
-        change: impl FnOnce(&mut KeptSession),
+        change: impl FnOnce(&mut PersistentSession),
     ) {
         if let Some(mut session) = self.rows.sessions.get(client).cloned() {
             change(&mut session);
@@ -481,8 +479,8 @@ impl ClusterState {
     }
 
     /// All of them as they are now, to be looked at for as long as that takes.
-    pub fn kept_sessions(&self) -> KeptSessions {
-        KeptSessions {
+    pub fn kept_sessions(&self) -> SessionsSnapshot {
+        SessionsSnapshot {
             sessions: self.core.rows.sessions.clone(),
             subscriptions: self.core.rows.subscriptions.clone(),
         }

@@ -1,13 +1,13 @@
 //! Join tokens: created, used, revoked.
 
-use crate::cluster::candidate::{Admission, Candidate};
+use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::event::EventKind;
 use crate::cluster::rules::{self, TokenRefusal};
 use crate::cluster::token::{TOKEN_KEY_BYTES, Token, TokenRole};
 use crate::ids::{NodeId, TokenId};
 use crate::limits::{MAX_TOKEN_LIFETIME_MS, MAX_TOKENS, MIN_TOKEN_LIFETIME_MS};
 use crate::state::apply::execute::{Decision, Execution, too_large};
-use crate::state::reply::{Bound, Rejection, Reply};
+use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 impl Execution<'_> {
     pub(in crate::state) fn create_token(
@@ -39,7 +39,7 @@ impl Execution<'_> {
             .map(|(id, _)| *id)
             .collect();
         if tokens.len() - expired.len() >= MAX_TOKENS {
-            return Err(too_large(Bound::Tokens, MAX_TOKENS));
+            return Err(too_large(CommandLimit::Tokens, MAX_TOKENS));
         }
         for id in &expired {
             self.core.rows.tokens.remove(id);
@@ -67,9 +67,9 @@ impl Execution<'_> {
     pub(in crate::state) fn check_admission(
         &self,
         candidate: &Candidate,
-        admission: Admission,
+        admission: JoinCredential,
     ) -> Result<(), Rejection> {
-        let Admission::Token(id) = admission else {
+        let JoinCredential::Token(id) = admission else {
             return Ok(());
         };
         let token = self.core.rows.tokens.get(&id);
@@ -77,8 +77,8 @@ impl Execution<'_> {
     }
 
     /// A core's token admits nobody else from now on.
-    pub(in crate::state) fn use_admission(&mut self, node: NodeId, admission: Admission) {
-        let Admission::Token(id) = admission else {
+    pub(in crate::state) fn use_admission(&mut self, node: NodeId, admission: JoinCredential) {
+        let JoinCredential::Token(id) = admission else {
             return;
         };
         let tokens = &mut self.core.rows.tokens;

@@ -7,7 +7,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::cluster::authority::Authority;
+use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::event::Event;
 use crate::cluster::member::Member;
@@ -17,8 +17,8 @@ use crate::protocol::frame::{self, Format, FrameError};
 use crate::retained::Retained;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::session::will::KeptWill;
-use crate::session::{KeptSession, KeptSubscription};
+use crate::session::will::StoredWill;
+use crate::session::{PersistentSession, PersistentSubscription};
 use crate::state::schema::{AppliedRequest, RouteKey};
 use crate::state::snapshot::restore::RestoreError;
 use crate::topic::filter::TopicFilter;
@@ -44,21 +44,21 @@ pub(in crate::state) enum Chunk {
     Tombstones(Vec<(NodeId, Revision)>),
     Requests(Vec<(NodeId, AppliedRequest)>),
     Tokens(Vec<(TokenId, Token)>),
-    Authorities(Vec<(u32, Authority)>),
+    Authorities(Vec<(u32, CertificateAuthority)>),
     Events(Vec<((Revision, u32), Event)>),
     End {
         digest: Digest,
     },
-    Wills(Vec<(ClientId, KeptWill)>),
-    Sessions(Vec<(ClientId, KeptSession)>),
-    Subscriptions(Vec<((ClientId, TopicFilter), KeptSubscription)>),
+    Wills(Vec<(ClientId, StoredWill)>),
+    Sessions(Vec<(ClientId, PersistentSession)>),
+    Subscriptions(Vec<((ClientId, TopicFilter), PersistentSubscription)>),
 }
 
 /// Checks the chunks of a snapshot one by one, as they arrive, without keeping
 /// them. What passes is readable and complete; whether its rows agree with its
 /// digest and each other is seen when it is restored.
 #[derive(Debug, Default)]
-pub struct ChunkCheck {
+pub struct ChunkValidator {
     order: ChunkOrder,
     revision: Revision,
 }
@@ -71,13 +71,13 @@ pub(crate) struct ChunkOrder {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ChunkKind {
     Head,
     Rows,
     End,
 }
 
-impl ChunkCheck {
+impl ChunkValidator {
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         let kind = if self.order.taken == 0 {
             self.read_head(bytes)
@@ -88,7 +88,7 @@ impl ChunkCheck {
             .take(kind.map_err(|source| self.order.unreadable(source))?)
     }
 
-    fn read_head(&mut self, bytes: &[u8]) -> Result<Kind, FrameError> {
+    fn read_head(&mut self, bytes: &[u8]) -> Result<ChunkKind, FrameError> {
         let chunk = frame::open::<Chunk>(CHUNK, bytes)?;
         if let Chunk::Head { revision, .. } = chunk {
             self.revision = revision;
@@ -103,9 +103,9 @@ impl ChunkCheck {
 }
 
 impl ChunkOrder {
-    pub(crate) fn take(&mut self, kind: Kind) -> Result<(), RestoreError> {
+    pub(crate) fn take(&mut self, kind: ChunkKind) -> Result<(), RestoreError> {
         let expected = match (self.taken, self.has_ended, kind) {
-            (0, _, Kind::Head) | (1.., false, Kind::Rows | Kind::End) => None,
+            (0, _, ChunkKind::Head) | (1.., false, ChunkKind::Rows | ChunkKind::End) => None,
             (0, _, _) => Some("the head"),
             (_, true, _) => Some("nothing"),
             _ => Some("a table"),
@@ -115,7 +115,7 @@ impl ChunkOrder {
             return Err(RestoreError::OutOfOrder { index, expected });
         }
         self.taken += 1;
-        self.has_ended = kind == Kind::End;
+        self.has_ended = kind == ChunkKind::End;
         Ok(())
     }
 
@@ -130,21 +130,21 @@ impl ChunkOrder {
 }
 
 impl ArchivedChunk {
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> ChunkKind {
         match self {
-            Self::Head { .. } => Kind::Head,
-            Self::End { .. } => Kind::End,
-            _ => Kind::Rows,
+            Self::Head { .. } => ChunkKind::Head,
+            Self::End { .. } => ChunkKind::End,
+            _ => ChunkKind::Rows,
         }
     }
 }
 
 impl Chunk {
-    pub(in crate::state) fn kind(&self) -> Kind {
+    pub(in crate::state) fn kind(&self) -> ChunkKind {
         match self {
-            Self::Head { .. } => Kind::Head,
-            Self::End { .. } => Kind::End,
-            _ => Kind::Rows,
+            Self::Head { .. } => ChunkKind::Head,
+            Self::End { .. } => ChunkKind::End,
+            _ => ChunkKind::Rows,
         }
     }
 }

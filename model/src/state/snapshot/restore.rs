@@ -186,7 +186,7 @@ fn fill<S: Schema>(table: &mut Table<S>, rows: Vec<(S::Key, S::Value)>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::authority::{Authority, SecretKey};
+    use crate::cluster::authority::{CertificateAuthority, SecretKey};
     use crate::cluster::event::{Event, EventKind};
     use crate::cluster::member::{Member, Roles};
     use crate::cluster::token::{Token, TokenRole};
@@ -213,7 +213,7 @@ mod tests {
 
     fn set_authorities(state: &mut ClusterState, serials: &[u32]) {
         for serial in serials {
-            let authority = Authority {
+            let authority = CertificateAuthority {
                 certificate: Vec::new(),
                 key: SecretKey::new(Vec::new()),
             };

@@ -18,7 +18,7 @@ pub(crate) const CHUNK_BYTES: usize = 96 * 1024;
 
 /// A point-in-time copy of a state that is written out piece by piece.
 #[derive(Debug)]
-pub struct StateImage {
+pub struct StateSnapshot {
     scope: Scope,
     progress: Progress,
     view: ViewTables,
@@ -58,7 +58,7 @@ enum CoreStage {
     Subscriptions(Option<(ClientId, TopicFilter)>),
 }
 
-impl StateImage {
+impl StateSnapshot {
     pub(in crate::state) fn new(progress: Progress, view: ViewTables, core: CoreRows) -> Self {
         Self {
             scope: Scope::All,

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::harness::{Cluster, client, filter};
 use super::sessions::{enter, entered, note, position, subscribe, wish};
 use super::*;
-use crate::ids::MessageNumber;
+use crate::ids::Offset;
 use crate::retained::QoS;
-use crate::session::SessionWish;
+use crate::session::SessionRequest;
 
 #[test]
 fn who_is_away_goes_past_what_he_does_not_want() {
@@ -38,22 +38,22 @@ fn who_is_away_goes_past_what_he_does_not_want() {
     leave("here", &[]);
     // A message of QoS 2 is not released yet.
     leave("half", &[11]);
-    let end = MessageNumber::new(109);
+    let end = Offset::new(109);
     let sessions = cluster.state.kept_sessions();
     assert_eq!(sessions.far_behind(0, end, (101, 9), |_, _| true), []);
     assert_eq!(sessions.far_behind(1, end, (0, 9), |_, _| true), []);
     let behind = sessions.far_behind(0, end, (100, 9), |_, _| true);
-    let expected = Straggler {
+    let expected = LaggingSession {
         client: client("away"),
         epoch: behind[0].epoch,
-        next: MessageNumber::new(9),
+        next: Offset::new(9),
         filters: behind[0].filters.clone(),
     };
     assert_eq!(behind, [expected]);
     assert_eq!(behind[0].filters[0].0, filter("t/+"));
-    let is_settled = |_: &_, (_, next)| next != MessageNumber::new(9);
+    let is_settled = |_: &_, (_, next)| next != Offset::new(9);
     assert_eq!(sessions.far_behind(0, end, (100, 9), is_settled), []);
-    let held = [end, MessageNumber::new(7)].map(|end| MessageNumber::default()..end);
+    let held = [end, Offset::new(7)].map(|end| Offset::default()..end);
     let absentees = |least| {
         let (absentees, next) = sessions.absentees(&ClientId::least(), &held, (least, 9));
         assert_eq!(next, None);
@@ -61,7 +61,7 @@ fn who_is_away_goes_past_what_he_does_not_want() {
         let absentees = absentees.map(|it| (it.client, it.need.next, it.need.filters[0].0.clone()));
         absentees.collect::<Vec<_>>()
     };
-    let next = vec![MessageNumber::new(9), MessageNumber::new(0)];
+    let next = vec![Offset::new(9), Offset::new(0)];
     assert_eq!(absentees(99), [(client("away"), next, filter("t/+"))]);
     assert_eq!(absentees(100), []);
     let (_, next) = sessions.absentees(&ClientId::least(), &held, (0, 2));
@@ -82,7 +82,7 @@ fn who_is_away_goes_past_what_he_does_not_want() {
     assert_eq!(["away", "here", "half"].map(next), [109, 9, 9]);
     // The node that has had it does not know any more how far it is.
     let mut come_back = |name: &str| {
-        let wish = SessionWish {
+        let wish = SessionRequest {
             is_known: true,
             ..wish(Some(epochs[name]), 60)
         };

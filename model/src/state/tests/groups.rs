@@ -3,7 +3,7 @@
 use super::harness::{Cluster, claim, client, filter, route};
 use super::sessions::{enter, entered, leave, reader, subscribe, targets, wish};
 use super::*;
-use crate::ids::{Epoch, MessageNumber};
+use crate::ids::{Epoch, Offset};
 use crate::retained::QoS;
 
 const SHARED: &str = "$share/g/t";
@@ -40,7 +40,7 @@ fn a_group_is_kept_as_long_as_it_has_members() {
     let held = targets(cluster.state.view(), "t");
     assert!(held[0].contains("Group") && held[1] == "Log", "{held:?}");
 
-    let passed = (client(SHARED), MessageNumber::new(9));
+    let passed = (client(SHARED), Offset::new(9));
     let pass_over = Command::PassOver {
         shard: 0,
         sessions: vec![passed],
@@ -49,7 +49,7 @@ fn a_group_is_kept_as_long_as_it_has_members() {
     cluster.one(2, 1, pass_over);
     assert_eq!(stand(&cluster), Some((began, 9)));
     // Nor does it lose what is too much for who is away.
-    let all = MessageNumber::default()..MessageNumber::new(99);
+    let all = Offset::default()..Offset::new(99);
     let (sessions, held) = (cluster.state.kept_sessions(), [all]);
     let (absentees, _) = sessions.absentees(&ClientId::least(), &held, (0, 9));
     assert_eq!(absentees, []);

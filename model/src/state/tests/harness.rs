@@ -1,10 +1,10 @@
 //! A short way to a cluster and to what its nodes ask for.
 
 use crate::cluster::ClusterName;
-use crate::cluster::candidate::{Admission, Candidate};
+use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::ids::{ClusterId, Epoch, Incarnation, NodeId, Origin, Revision, Sequence, Timestamp};
 use crate::protocol::wire;
-use crate::retained::{Message, QoS, RetainedBound};
+use crate::retained::{Message, QoS, RetainedQuota};
 use crate::samples::member;
 use crate::session::client_id::ClientId;
 use crate::state::ClusterState;
@@ -157,7 +157,7 @@ pub(super) fn retain(topic: &str, bytes: usize) -> Command {
             properties: Vec::new(),
             expires: None,
         },
-        within: RetainedBound::NONE,
+        within: RetainedQuota::NONE,
     }
 }
 
@@ -165,6 +165,6 @@ pub(super) fn retain(topic: &str, bytes: usize) -> Command {
 pub(super) fn join(candidate: Candidate) -> Command {
     Command::AddMember {
         candidate,
-        admission: Admission::Cookie,
+        admission: JoinCredential::Cookie,
     }
 }

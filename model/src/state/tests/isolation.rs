@@ -3,7 +3,7 @@
 use super::harness::{Cluster, claim, down, up};
 use super::sessions::{enter, leave, note, position, reader, subscribe, targets, wish};
 use crate::retained::QoS;
-use crate::session::SessionWish;
+use crate::session::SessionRequest;
 use crate::state::change::Change;
 use crate::state::command::Command;
 
@@ -37,7 +37,7 @@ fn with_large_sessions() -> (Cluster, u64) {
 fn resume(client: &str, epoch: Option<u64>) -> Command {
     enter(
         client,
-        SessionWish {
+        SessionRequest {
             is_known: true,
             ..wish(epoch, 60)
         },

@@ -2,7 +2,7 @@
 
 use super::harness::{Cluster, up};
 use crate::cluster::authority::SecretKey;
-use crate::cluster::candidate::{Admission, Candidate};
+use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::member::Roles;
 use crate::cluster::rules::{JoinRefusal, TokenRefusal};
 use crate::cluster::token::{Token, TokenRole};
@@ -10,7 +10,7 @@ use crate::ids::{NodeId, Timestamp, TokenId};
 use crate::limits;
 use crate::samples::candidate;
 use crate::state::command::Command;
-use crate::state::reply::{Bound, Rejection, Reply};
+use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 const LIFETIME_MS: u64 = 60_000;
 
@@ -29,7 +29,7 @@ fn revoke(id: u64) -> Command {
 }
 
 fn join_with(token: u64, candidate: Candidate) -> Command {
-    let admission = Admission::Token(TokenId::new(token));
+    let admission = JoinCredential::Token(TokenId::new(token));
     Command::AddMember {
         candidate,
         admission,
@@ -218,7 +218,7 @@ fn lifetimes_and_numbers_of_tokens_are_bounded() {
     cluster.outcome(1, 1, many.collect()).unwrap();
     assert_eq!(cluster.state.tokens().count(), limits::MAX_TOKENS);
     let too_many = Reply::Rejected(Rejection::TooLarge {
-        what: Bound::Tokens,
+        what: CommandLimit::Tokens,
         limit: limits::MAX_TOKENS as u64,
     });
     assert_eq!(cluster.one(1, 1, with(5_000_000, LIFETIME_MS)), too_many);
@@ -314,11 +314,11 @@ fn authorities_are_bounded_in_size() {
     };
     assert_eq!(
         add(certificate + 1, key),
-        too_large(Bound::AuthorityCertificate, certificate)
+        too_large(CommandLimit::AuthorityCertificate, certificate)
     );
     assert_eq!(
         add(certificate, key + 1),
-        too_large(Bound::AuthorityKey, key)
+        too_large(CommandLimit::AuthorityKey, key)
     );
     assert_eq!(add(certificate, key), Reply::Done);
 }

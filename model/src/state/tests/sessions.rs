@@ -7,17 +7,17 @@ use proptest::prelude::*;
 use super::harness::{Cluster, claim, client, down, filter, up};
 use super::*;
 use crate::Target;
-use crate::ids::{Epoch, MessageNumber};
+use crate::ids::{Epoch, Offset};
 use crate::retained::QoS;
 use crate::session::{
-    Entrance, LEAVE_MS, Position, Progress, SessionWish, Subscription, SubscriptionTerms,
-    SubscriptionWish,
+    Cursor, LEAVE_MS, SessionCheckpoint, SessionGrant, SessionRequest, Subscription,
+    SubscriptionParams, SubscriptionRequest,
 };
 use crate::state::notice::Notice;
 use crate::state::view::ClusterView;
 
-pub(super) fn wish(expected: Option<u64>, expiry_s: u32) -> SessionWish {
-    SessionWish {
+pub(super) fn wish(expected: Option<u64>, expiry_s: u32) -> SessionRequest {
+    SessionRequest {
         expected: expected.map(|revision| Epoch::new(Revision::new(revision))),
         is_clean: false,
         expiry_s,
@@ -29,16 +29,16 @@ pub(super) fn wish(expected: Option<u64>, expiry_s: u32) -> SessionWish {
     }
 }
 
-pub(super) fn position(shard: u8, next: u64, received: &[u64]) -> Position {
-    Position {
+pub(super) fn position(shard: u8, next: u64, received: &[u64]) -> Cursor {
+    Cursor {
         shard,
-        next: MessageNumber::new(next),
-        sent: MessageNumber::new(next),
-        received: received.iter().copied().map(MessageNumber::new).collect(),
+        next: Offset::new(next),
+        sent: Offset::new(next),
+        received: received.iter().copied().map(Offset::new).collect(),
     }
 }
 
-pub(super) fn enter(name: &str, wish: SessionWish) -> Command {
+pub(super) fn enter(name: &str, wish: SessionRequest) -> Command {
     let client = client(name);
     Command::ClaimSession { client, wish }
 }
@@ -46,12 +46,12 @@ pub(super) fn enter(name: &str, wish: SessionWish) -> Command {
 pub(super) fn subscribe(name: &str, epoch: u64, text: &str, qos: QoS) -> Command {
     Command::Subscribe {
         client: client(name),
-        wish: SubscriptionWish {
+        wish: SubscriptionRequest {
             epoch: Epoch::new(Revision::new(epoch)),
             subscription: Subscription {
                 filter: filter(text),
                 since: Revision::default(),
-                terms: SubscriptionTerms {
+                terms: SubscriptionParams {
                     qos,
                     no_local: false,
                     retain_as_published: true,
@@ -63,11 +63,11 @@ pub(super) fn subscribe(name: &str, epoch: u64, text: &str, qos: QoS) -> Command
     }
 }
 
-pub(super) fn note(name: &str, epoch: u64, positions: Vec<Position>) -> Command {
+pub(super) fn note(name: &str, epoch: u64, positions: Vec<Cursor>) -> Command {
     Command::NoteProgress {
         client: client(name),
         epoch: Epoch::new(Revision::new(epoch)),
-        progress: Progress {
+        progress: SessionCheckpoint {
             positions,
             taken: vec![3],
         },
@@ -82,7 +82,7 @@ pub(super) fn leave(name: &str, epoch: u64, expiry_s: Option<u32>) -> Command {
     }
 }
 
-pub(super) fn entered(reply: Reply) -> Entrance {
+pub(super) fn entered(reply: Reply) -> SessionGrant {
     match reply {
         Reply::Entered(entrance) => entrance,
         other => panic!("{other:?}"),
@@ -138,14 +138,14 @@ fn a_session_goes_on_at_another_node() {
     assert_eq!(second.before, Some(first.epoch));
     assert_eq!(second.seen, Timestamp::new(cluster.time));
     // Nobody knows what the first node has sent.
-    let lost = |position: Position| Position {
-        sent: MessageNumber::new(u64::MAX),
+    let lost = |position: Cursor| Cursor {
+        sent: Offset::new(u64::MAX),
         ..position
     };
     let progress = progress.into_iter().map(lost).collect();
     assert_eq!(
         second.progress,
-        Progress {
+        SessionCheckpoint {
             positions: progress,
             taken: vec![3]
         }
@@ -161,7 +161,7 @@ fn a_session_goes_on_at_another_node() {
     let late = cluster.one(1, 2, note("a", epoch, vec![position(0, 99, &[])]));
     assert!(matches!(late, Reply::Rejected(Rejection::ClaimLost { .. })));
     let again = second.epoch.revision().get();
-    let third = SessionWish {
+    let third = SessionRequest {
         is_known: true,
         ..wish(Some(again), 60)
     };
@@ -175,7 +175,7 @@ fn a_session_is_left_in_order_before_another_node_has_it() {
     let mut cluster = Cluster::formed();
     let first = entered(cluster.one(1, 1, enter("a", wish(None, 60))));
     let epoch = first.epoch.revision().get();
-    let patient = || SessionWish {
+    let patient = || SessionRequest {
         is_urgent: false,
         ..wish(Some(epoch), 60)
     };
@@ -204,10 +204,10 @@ fn a_session_is_left_in_order_before_another_node_has_it() {
     // One that does not leave is not waited for.
     let urgent = wish(Some(second.epoch.revision().get()), 60);
     let third = entered(cluster.one(1, 1, enter("a", urgent)));
-    let doubtful = MessageNumber::new(u64::MAX);
+    let doubtful = Offset::new(u64::MAX);
     assert_eq!(third.progress.positions[0].sent, doubtful);
     // Nor is it waited for again by whoever comes after a while.
-    let patient = || SessionWish {
+    let patient = || SessionRequest {
         is_urgent: false,
         ..wish(Some(third.epoch.revision().get()), 60)
     };
@@ -221,14 +221,14 @@ fn a_session_is_left_in_order_before_another_node_has_it() {
 #[test]
 fn a_session_ends_by_time_by_a_clean_start_and_with_another_kind_of_claim() {
     let mut cluster = Cluster::formed();
-    let subscribed = |cluster: &mut Cluster, wish: SessionWish| {
+    let subscribed = |cluster: &mut Cluster, wish: SessionRequest| {
         let entrance = entered(cluster.one(1, 1, enter("a", wish)));
         let epoch = entrance.epoch.revision().get();
         cluster.one(1, 1, subscribe("a", epoch, "t", QoS::AtLeastOnce));
         epoch
     };
     let epoch = subscribed(&mut cluster, wish(None, 60));
-    let clean = SessionWish {
+    let clean = SessionRequest {
         is_clean: true,
         ..wish(Some(epoch), 60)
     };
@@ -291,7 +291,7 @@ fn a_session_ends_by_time_by_a_clean_start_and_with_another_kind_of_claim() {
 #[test]
 fn nobody_gets_another_users_session() {
     let mut cluster = Cluster::formed();
-    let of = |user: &str| SessionWish {
+    let of = |user: &str| SessionRequest {
         user: Some(user.to_owned()),
         ..wish(None, 60)
     };
@@ -389,7 +389,7 @@ proptest! {
             match step {
                 Step::Enter { client, node, is_clean } => {
                     let held = owner(&cluster, client).map(|(_, epoch)| epoch);
-                    let wish = SessionWish { is_clean, ..wish(held, 60) };
+                    let wish = SessionRequest { is_clean, ..wish(held, 60) };
                     let entrance = enter(CLIENTS[client], wish);
                     let entrance = entered(cluster.one(node, lives[node as usize], entrance));
                     if is_clean {

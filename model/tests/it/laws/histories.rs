@@ -7,19 +7,20 @@ use proptest::test_runner::TestCaseError;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
-use quorate_model::cluster::candidate::{Admission, Candidate};
+use quorate_model::cluster::candidate::{Candidate, JoinCredential};
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
-    ClusterId, Epoch, Incarnation, MessageNumber, NodeId, Origin, Revision, Sequence, Timestamp,
-    TokenId,
+    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp, TokenId,
 };
 use quorate_model::protocol::wire;
-use quorate_model::retained::{Message, QoS, RetainedBound};
+use quorate_model::retained::{Message, QoS, RetainedQuota};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will;
-use quorate_model::session::{SessionWish, Subscription, SubscriptionTerms, SubscriptionWish};
+use quorate_model::session::{
+    SessionRequest, Subscription, SubscriptionParams, SubscriptionRequest,
+};
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
 use quorate_model::state::command::{Batch, Command, Request};
@@ -178,7 +179,7 @@ fn member(id: u64) -> Member {
     }
 }
 
-fn join(id: u64, roles: Roles, admission: Admission) -> Command {
+fn join(id: u64, roles: Roles, admission: JoinCredential) -> Command {
     let candidate = Candidate {
         id: NodeId::new(id),
         name: NodeName::new(format!("core{id}@host")).unwrap(),
@@ -257,7 +258,7 @@ fn command() -> impl Strategy<Value = Command> {
             }),
         6 => (client(), epoch(), filter()).prop_map(|(client, epoch, filter)| Command::Subscribe {
             client,
-            wish: SubscriptionWish { epoch, subscription: subscription(filter) },
+            wish: SubscriptionRequest { epoch, subscription: subscription(filter) },
         }),
         1 => (client(), epoch(), filter()).prop_map(
             |(client, epoch, filter)| Command::Unsubscribe { client, epoch, filter }
@@ -270,7 +271,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => Just(Command::EndSessions),
         1 => (client(), any::<bool>()).prop_map(|(client, is_loss)| Command::PassOver {
             shard: 0,
-            sessions: vec![(client, MessageNumber::new(9))],
+            sessions: vec![(client, Offset::new(9))],
             is_loss,
         }),
         1 => node().prop_map(|to| Command::OfferWills { to }),
@@ -311,11 +312,11 @@ fn token_role() -> impl Strategy<Value = TokenRole> {
     prop_oneof![3 => Just(TokenRole::Core), 1 => Just(TokenRole::Replicant)]
 }
 
-fn admission() -> impl Strategy<Value = Admission> {
+fn admission() -> impl Strategy<Value = JoinCredential> {
     prop_oneof![
-        4 => (1..4_u64).prop_map(|id| Admission::Token(TokenId::new(id))),
-        1 => Just(Admission::Cookie),
-        1 => Just(Admission::Certificate),
+        4 => (1..4_u64).prop_map(|id| JoinCredential::Token(TokenId::new(id))),
+        1 => Just(JoinCredential::Cookie),
+        1 => Just(JoinCredential::Certificate),
     ]
 }
 
@@ -374,8 +375,8 @@ fn subject() -> impl Strategy<Value = BanSubject> {
     ]
 }
 
-fn session_wish(expected: Option<Epoch>, will: Option<Will>) -> SessionWish {
-    SessionWish {
+fn session_wish(expected: Option<Epoch>, will: Option<Will>) -> SessionRequest {
+    SessionRequest {
         expected,
         is_clean: false,
         expiry_s: 5,
@@ -391,7 +392,7 @@ fn subscription(filter: TopicFilter) -> Subscription {
     Subscription {
         filter,
         since: Revision::default(),
-        terms: SubscriptionTerms {
+        terms: SubscriptionParams {
             qos: QoS::AtLeastOnce,
             no_local: false,
             retain_as_published: false,
@@ -402,10 +403,10 @@ fn subscription(filter: TopicFilter) -> Subscription {
 }
 
 /// Mostly none, or so small that it is felt.
-fn bound() -> impl Strategy<Value = RetainedBound> {
+fn bound() -> impl Strategy<Value = RetainedQuota> {
     let small = (0..4_u32, 0..2_000_u64);
-    let small = small.prop_map(|(messages, bytes)| RetainedBound { messages, bytes });
-    prop_oneof![3 => Just(RetainedBound::NONE), 1 => small]
+    let small = small.prop_map(|(messages, bytes)| RetainedQuota { messages, bytes });
+    prop_oneof![3 => Just(RetainedQuota::NONE), 1 => small]
 }
 
 fn will() -> impl Strategy<Value = Will> {

@@ -10,8 +10,8 @@ use quorate_model::retained::QoS;
 use crate::codec::{SubscriptionIds, UserProperties};
 use crate::packet::{
     Acknowledgement, Auth, ConnAck, Connect, Diagnostics, Disconnect, FilterRequest, FilterTexts,
-    LastWill, Offer, Packet, Publish, PublishProperties, ReasonCodes, RetainHandling, SubAck,
-    Subscribe, SubscribeRequests, SubscriptionOptions, UnsubAck, Unsubscribe,
+    LastWill, Packet, Publish, PublishProperties, ReasonCodes, RetainHandling, ServerCapabilities,
+    SubAck, Subscribe, SubscribeRequests, SubscriptionOptions, UnsubAck, Unsubscribe,
 };
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
@@ -155,14 +155,14 @@ fn connect(version: Version) -> BoxedStrategy<Connect<'static>> {
         .boxed()
 }
 
-fn offer() -> BoxedStrategy<Offer<'static>> {
+fn offer() -> BoxedStrategy<ServerCapabilities<'static>> {
     let receive = (of(any::<NonZeroU16>()), of(any::<NonZeroU32>()));
     let seconds = (of(any::<u32>()), of(any::<u16>()));
     let numbers = (receive, seconds, qos(), any::<u16>());
     let flags = any::<[bool; 4]>();
     let texts = (of(text()), of(text()), of(text()), of(text()), of(data()));
     (numbers, flags, texts)
-        .prop_map(|(numbers, flags, texts)| Offer {
+        .prop_map(|(numbers, flags, texts)| ServerCapabilities {
             session_expiry_s: numbers.1.0,
             receive_maximum: numbers.0.0,
             maximum_qos: numbers.2,
@@ -199,7 +199,7 @@ fn connack(version: Version) -> BoxedStrategy<ConnAck<'static>> {
     let (offer, codes): (_, &[u8]) = match version.is_5() {
         true => (offer(), &[0, 0x80, 0x87, 0x8c, 0x90, 0x95, 0x9f]),
         false => (
-            Just(Offer::default()).boxed(),
+            Just(ServerCapabilities::default()).boxed(),
             &[0, 0x84, 0x85, 0x88, 0x86, 0x87],
         ),
     };

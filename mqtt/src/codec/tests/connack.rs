@@ -4,7 +4,7 @@ use quorate_model::retained::QoS;
 
 use super::{ALL, OF_3, encoded, reads_as, refused, same};
 use crate::codec::{DecodeError, Malformed, UserProperties};
-use crate::packet::{ConnAck, Diagnostics, Offer, Packet};
+use crate::packet::{ConnAck, Diagnostics, Packet, ServerCapabilities};
 use crate::reason::ReasonCode;
 use crate::version::Version::{V3_1, V3_1_1, V5};
 
@@ -94,7 +94,7 @@ fn version_5_with_all_that_it_can_have() {
     let connack = ConnAck {
         session_present: true,
         reason: ReasonCode::Success,
-        offer: Offer {
+        offer: ServerCapabilities {
             session_expiry_s: Some(0),
             receive_maximum: NonZeroU16::new(2),
             maximum_qos: QoS::AtLeastOnce,

@@ -12,13 +12,13 @@ use crate::codec::frame::{Split, split};
 use crate::codec::tests::arbitrary::{any_packet, any_version};
 use crate::codec::{PublishHead, decode, encode_within};
 use crate::limits::Limits;
-use crate::message::{Passing, SessionNumber, Traits};
-use crate::moment::Moment;
+use crate::message::{MessageMeta, MessageRef, SessionNumber};
+use crate::moment::MonotonicTime;
 use crate::packet::{Connect, Packet};
 use crate::reason::ReasonCode;
 use crate::session::{
-    Accepted, Context, Delivery, Farewell, GroupNumber, Input, Opening, Outbox, Output, Session,
-    Ticket,
+    Accepted, AckToken, ConnectParams, Context, Delivery, DisconnectReason, GroupNumber, Input,
+    Outbox, Output, Session,
 };
 use crate::version::Version;
 
@@ -162,7 +162,7 @@ impl Outbox for Wire {
         }
     }
 
-    fn send_message(&mut self, head: &PublishHead<'_>, message: &Passing<'_>) {
+    fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         assert!(self.room > 0);
         self.room -= 1;
         let mut bytes = Vec::new();
@@ -175,10 +175,10 @@ impl Outbox for Wire {
 struct World {
     version: Version,
     limits: Limits,
-    now: Moment,
+    now: MonotonicTime,
     session: Option<Session>,
     wire: Wire,
-    tickets: Vec<Ticket>,
+    tickets: Vec<AckToken>,
 }
 
 impl World {
@@ -194,7 +194,7 @@ impl World {
         Self {
             version,
             limits,
-            now: Moment::from_millis(1),
+            now: MonotonicTime::from_millis(1),
             session: None,
             wire: Wire {
                 version,
@@ -238,14 +238,14 @@ impl World {
                 is_shared,
             } => {
                 let expires = expires_ms.map(|millis| self.now.plus_millis(millis));
-                let traits = Traits {
+                let traits = MessageMeta {
                     qos: QOS[qos],
                     retain: false,
-                    expires: expires.unwrap_or(Moment::NEVER),
+                    expires: expires.unwrap_or(MonotonicTime::NEVER),
                     publisher: None,
                 };
                 self.handle(Input::Delivery(Delivery {
-                    message: &Passing::new(traits, "a/b", &[], b"payload"),
+                    message: &MessageRef::new(traits, "a/b", &[], b"payload"),
                     qos: QOS[qos],
                     retain: false,
                     subscription_ids: NonZeroU32::new(subscription_id).as_slice(),
@@ -267,7 +267,7 @@ impl World {
             Step::Wait(millis) => self.wait(millis),
             Step::Farewell => {
                 let reason = ReasonCode::AdministrativeAction;
-                self.handle(Input::Disconnect(Farewell::new(reason)));
+                self.handle(Input::Disconnect(DisconnectReason::new(reason)));
             }
             Step::Close => self.close(),
             Step::Connect(wish) => self.connect(wish),
@@ -313,7 +313,7 @@ impl World {
             connect.auth_method = wish.authenticates.then_some("m");
         }
         let fresh = || ClientId::new("fresh").unwrap();
-        let opening = Opening::negotiate(&connect, &self.limits, fresh).unwrap();
+        let opening = ConnectParams::negotiate(&connect, &self.limits, fresh).unwrap();
         self.wire.max_bytes = opening.terms.max_packet_bytes as usize;
         self.wire.room = usize::MAX;
         self.wire.is_open = true;

@@ -3,7 +3,7 @@
 use super::harness::{Client, v3, v5};
 use crate::message::SessionNumber;
 use crate::reason::ReasonCode;
-use crate::session::Farewell;
+use crate::session::DisconnectReason;
 
 fn without_problem_information() -> Client {
     v5().with(|connect| connect.request_problem_information = false)
@@ -17,7 +17,7 @@ fn version_5_is_told_why_and_version_3_is_not() {
         ReasonCode::SessionTakenOver,
         ReasonCode::NotAuthorized,
     ] {
-        let farewell = Farewell::new(reason);
+        let farewell = DisconnectReason::new(reason);
         assert_eq!(
             v5().open().farewell(&farewell),
             format!("DISCONNECT ({reason}); close ({reason})")
@@ -28,9 +28,9 @@ fn version_5_is_told_why_and_version_3_is_not() {
 
 #[test]
 fn a_client_may_be_told_where_to_go() {
-    let farewell = Farewell {
+    let farewell = DisconnectReason {
         server_reference: Some("other:1883"),
-        ..Farewell::new(ReasonCode::UseAnotherServer)
+        ..DisconnectReason::new(ReasonCode::UseAnotherServer)
     };
     assert_eq!(
         v5().open().farewell(&farewell),
@@ -40,7 +40,7 @@ fn a_client_may_be_told_where_to_go() {
 
 #[test]
 fn a_connection_is_ended_once() {
-    let farewell = Farewell::new(ReasonCode::ServerShuttingDown);
+    let farewell = DisconnectReason::new(ReasonCode::ServerShuttingDown);
     let mut client = v5().open();
     client.disconnect(ReasonCode::Success);
     assert_eq!(client.farewell(&farewell), "");

@@ -9,15 +9,16 @@ use quorate_model::session::client_id::ClientId;
 
 use super::wire::{Wire, told, will_of};
 use crate::limits::Limits;
-use crate::message::{Passing, SessionNumber, Traits};
-use crate::moment::Moment;
+use crate::message::{MessageMeta, MessageRef, SessionNumber};
+use crate::moment::MonotonicTime;
 use crate::packet::{
     Acknowledgement, Connect, Disconnect, LastWill, Packet, Publish, PublishProperties,
 };
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 use crate::session::{
-    Accepted, Context, Delivery, Farewell, GroupNumber, Input, Opening, Output, Session, Ticket,
+    Accepted, AckToken, ConnectParams, Context, Delivery, DisconnectReason, GroupNumber, Input,
+    Output, Session,
 };
 use crate::version::Version;
 
@@ -36,8 +37,8 @@ pub(super) struct Client {
     /// None once it has ended.
     pub(super) session: Option<Session>,
     pub(super) wire: Wire,
-    pub(super) now: Moment,
-    tickets: Vec<Ticket>,
+    pub(super) now: MonotonicTime,
+    tickets: Vec<AckToken>,
 }
 
 /// A message for the client; its payload is its topic unless it is given another.
@@ -47,7 +48,7 @@ pub(super) struct Parcel {
     payload: Vec<u8>,
     qos: QoS,
     retain: bool,
-    expires: Moment,
+    expires: MonotonicTime,
     ids: Vec<NonZeroU32>,
     group: Option<GroupNumber>,
 }
@@ -69,7 +70,7 @@ pub(super) fn parcel(topic: &'static str, qos: usize) -> Parcel {
         payload: Vec::new(),
         qos: QOS[qos],
         retain: false,
-        expires: Moment::NEVER,
+        expires: MonotonicTime::NEVER,
         ids: Vec::new(),
         group: None,
     }
@@ -115,7 +116,7 @@ impl Parcel {
         self
     }
 
-    pub(super) fn expires(mut self, at: Moment) -> Self {
+    pub(super) fn expires(mut self, at: MonotonicTime) -> Self {
         self.expires = at;
         self
     }
@@ -147,13 +148,13 @@ impl Setup {
         self
     }
 
-    pub(super) fn opening(&self) -> Opening {
+    pub(super) fn opening(&self) -> ConnectParams {
         let fresh = || ClientId::new("fresh").unwrap();
-        Opening::negotiate(&self.connect, &self.limits, fresh).unwrap()
+        ConnectParams::negotiate(&self.connect, &self.limits, fresh).unwrap()
     }
 
     pub(super) fn open(self) -> Client {
-        let now = Moment::from_millis(1_000_000);
+        let now = MonotonicTime::from_millis(1_000_000);
         let session = Session::open(self.opening(), SessionNumber(7), now);
         session.validate();
         Client {
@@ -247,20 +248,20 @@ impl Client {
     }
 
     /// Of the oldest message of that id.
-    fn take_ticket(&mut self, id: u16) -> Ticket {
-        let is_it = |ticket: &Ticket| ticket.packet_id.get() == id;
+    fn take_ticket(&mut self, id: u16) -> AckToken {
+        let is_it = |ticket: &AckToken| ticket.packet_id.get() == id;
         let at = self.tickets.iter().position(is_it).expect("no ticket");
         self.tickets.remove(at)
     }
 
     pub(super) fn deliver(&mut self, parcel: &Parcel) -> String {
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: parcel.qos,
             retain: parcel.retain,
             expires: parcel.expires,
             publisher: None,
         };
-        let passing = Passing::new(traits, parcel.topic, &[], &parcel.payload);
+        let passing = MessageRef::new(traits, parcel.topic, &[], &parcel.payload);
         self.handle(Input::Delivery(Delivery {
             message: &passing,
             qos: parcel.qos,
@@ -287,7 +288,7 @@ impl Client {
         self.handle(Input::Room)
     }
 
-    pub(super) fn farewell(&mut self, farewell: &Farewell<'_>) -> String {
+    pub(super) fn farewell(&mut self, farewell: &DisconnectReason<'_>) -> String {
         self.handle(Input::Disconnect(*farewell))
     }
 
@@ -335,7 +336,7 @@ impl Client {
         self.wait_ms(seconds * 1000)
     }
 
-    pub(super) fn in_s(&self, seconds: u32) -> Moment {
+    pub(super) fn in_s(&self, seconds: u32) -> MonotonicTime {
         self.now.plus_seconds(seconds)
     }
 

@@ -1,7 +1,7 @@
 //! How long a client may be silent.
 
 use super::harness::{Client, parcel, v3, v5};
-use crate::moment::Moment;
+use crate::moment::MonotonicTime;
 use crate::packet::Packet;
 use crate::reason::ReasonCode;
 
@@ -58,9 +58,9 @@ fn a_verdict_does_not_count() {
 #[test]
 fn zero_turns_it_off() {
     let mut client = v5().open();
-    assert_eq!(client.session().next_timeout(), Moment::NEVER);
+    assert_eq!(client.session().next_timeout(), MonotonicTime::NEVER);
     client.send(Packet::PingReq);
-    assert_eq!(client.session().next_timeout(), Moment::NEVER);
+    assert_eq!(client.session().next_timeout(), MonotonicTime::NEVER);
 }
 
 #[test]

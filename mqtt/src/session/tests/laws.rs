@@ -9,13 +9,13 @@ use quorate_model::session::client_id::ClientId;
 use super::harness::{QOS, ack, publish};
 use super::oracle::{Oracle, Owed, number_of};
 use crate::limits::Limits;
-use crate::message::{Passing, SessionNumber, Traits};
-use crate::moment::Moment;
+use crate::message::{MessageMeta, MessageRef, SessionNumber};
+use crate::moment::MonotonicTime;
 use crate::packet::{Connect, Disconnect, Packet};
 use crate::reason::ReasonCode;
 use crate::session::{
-    Accepted, Context, Delivered, Delivery, Farewell, GroupNumber, Input, Opening, Orphan, Output,
-    Session, Ticket,
+    Accepted, AckToken, ConnectParams, Context, Delivery, DeliveryOutcome, DisconnectReason,
+    GroupNumber, Input, Output, Redispatch, Session,
 };
 use crate::version::Version;
 
@@ -81,9 +81,9 @@ const SMALL: usize = 100;
 struct World {
     session: Option<Session>,
     limits: Limits,
-    now: Moment,
+    now: MonotonicTime,
     oracle: Oracle,
-    tickets: Vec<Ticket>,
+    tickets: Vec<AckToken>,
     sessions: u64,
     messages: u32,
 }
@@ -191,7 +191,7 @@ impl World {
         Self {
             session: None,
             limits,
-            now: Moment::from_millis(1),
+            now: MonotonicTime::from_millis(1),
             oracle: Oracle::default(),
             tickets: Vec::new(),
             sessions: 0,
@@ -228,7 +228,7 @@ impl World {
         }
     }
 
-    fn orphaned(&mut self, orphans: &[Orphan]) {
+    fn orphaned(&mut self, orphans: &[Redispatch]) {
         for orphan in orphans {
             self.oracle.on_orphan(number_of(orphan.message.payload()));
         }
@@ -263,7 +263,7 @@ impl World {
             Step::Wait(millis) => self.wait(millis),
             Step::Farewell => {
                 let reason = ReasonCode::AdministrativeAction;
-                self.handle(Input::Disconnect(Farewell::new(reason)));
+                self.handle(Input::Disconnect(DisconnectReason::new(reason)));
             }
             Step::Close => self.close(),
             Step::Connect(wish) => self.connect(wish),
@@ -331,13 +331,13 @@ impl World {
         let mut payload = self.messages.to_be_bytes().to_vec();
         payload.resize(if shape.is_large { LARGE } else { 4 }, 0);
         let expires = shape.expires_ms.map(|millis| self.now.plus_millis(millis));
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: QOS[shape.qos],
             retain: false,
-            expires: expires.unwrap_or(Moment::NEVER),
+            expires: expires.unwrap_or(MonotonicTime::NEVER),
             publisher: None,
         };
-        let message = Passing::new(traits, shape.topic, &[], &payload);
+        let message = MessageRef::new(traits, shape.topic, &[], &payload);
         let group = NonZeroU64::MIN;
         let delivery = Delivery {
             message: &message,
@@ -369,7 +369,7 @@ impl World {
         session.validate();
         match output {
             Output::Delivered {
-                fate: Delivered::Dropped(_),
+                fate: DeliveryOutcome::Dropped(_),
                 ..
             } => drop(self.oracle.owed.remove(&self.messages)),
             Output::Delivered { .. } => {}
@@ -396,14 +396,14 @@ impl World {
     }
 
     fn connect(&mut self, wish: Wish) {
-        let taken_over = Farewell::new(ReasonCode::SessionTakenOver);
+        let taken_over = DisconnectReason::new(ReasonCode::SessionTakenOver);
         self.handle(Input::Disconnect(taken_over));
         self.close();
         let mut connect = wish.connect();
         let is_new = self.session.is_none() || connect.clean_start;
         connect.clean_start = is_new;
         let fresh = || ClientId::new("fresh").unwrap();
-        let opening = Opening::negotiate(&connect, &self.limits, fresh).unwrap();
+        let opening = ConnectParams::negotiate(&connect, &self.limits, fresh).unwrap();
         if is_new {
             self.oracle = Oracle::default();
             self.tickets.clear();

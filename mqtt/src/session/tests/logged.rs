@@ -1,18 +1,18 @@
 //! Messages out of the message log.
 
-use quorate_model::ids::MessageNumber;
+use quorate_model::ids::Offset;
 
 use super::harness::*;
-use crate::message::{Passing, SessionNumber, Traits};
-use crate::moment::Moment;
+use crate::message::{MessageMeta, MessageRef, SessionNumber};
+use crate::moment::MonotonicTime;
 use crate::packet_id::PacketId;
-use crate::session::{Delivery, Input, LogPlace, Session};
+use crate::session::{Delivery, Input, LogPosition, Session};
 
 const SHARDS: u8 = 4;
 
-fn place(number: u64) -> LogPlace {
-    let number = MessageNumber::new(number);
-    LogPlace {
+fn place(number: u64) -> LogPosition {
+    let number = Offset::new(number);
+    LogPosition {
         shard: 0,
         number,
         packet_id: PacketId::of_logged(0, SHARDS, number),
@@ -31,10 +31,10 @@ fn kept(setup: Setup) -> Client {
 
 impl Client {
     fn deliver_logged(&mut self, number: u64, qos: usize) -> String {
-        self.deliver_as(number, qos, Moment::NEVER, false)
+        self.deliver_as(number, qos, MonotonicTime::NEVER, false)
     }
 
-    fn deliver_expiring(&mut self, number: u64, expires: Moment) -> String {
+    fn deliver_expiring(&mut self, number: u64, expires: MonotonicTime) -> String {
         self.deliver_as(number, 1, expires, false)
     }
 
@@ -42,16 +42,16 @@ impl Client {
         &mut self,
         number: u64,
         qos: usize,
-        expires: Moment,
+        expires: MonotonicTime,
         is_repeated: bool,
     ) -> String {
-        let traits = Traits {
+        let traits = MessageMeta {
             qos: QOS[qos],
             retain: false,
             expires,
             publisher: None,
         };
-        let passing = Passing::new(traits, "t", &[], b"");
+        let passing = MessageRef::new(traits, "t", &[], b"");
         self.handle(Input::Delivery(Delivery {
             message: &passing,
             qos: QOS[qos],
@@ -67,7 +67,7 @@ impl Client {
     /// What the cluster would be told, if the session has come to that message.
     fn note(&mut self, end: u64) -> (u32, (u64, Vec<u64>)) {
         let session = self.session.as_mut().unwrap();
-        let (note, positions) = session.note(&[MessageNumber::new(end)]);
+        let (note, positions) = session.note(&[Offset::new(end)]);
         let received = positions[0].received.iter().map(|it| it.get());
         (note, (positions[0].next.get(), received.collect()))
     }
@@ -101,9 +101,9 @@ fn what_was_acknowledged_after_an_open_message_was_sent() {
     client.deliver_logged(8, 1);
     client.puback(id_of(8));
     let session = client.session.as_mut().unwrap();
-    let (_, positions) = session.note(&[MessageNumber::new(9)]);
-    assert_eq!(positions[0].next, MessageNumber::new(7));
-    assert_eq!(positions[0].sent, MessageNumber::new(9));
+    let (_, positions) = session.note(&[Offset::new(9)]);
+    assert_eq!(positions[0].next, Offset::new(7));
+    assert_eq!(positions[0].sent, Offset::new(9));
 }
 
 #[test]
@@ -140,7 +140,11 @@ fn what_was_noted_without_a_connection_is_released_over_the_next() {
 
 #[test]
 fn another_node_goes_on_where_one_has_stopped() {
-    let mut session = Session::open(v5().opening(), SessionNumber(9), Moment::from_millis(1));
+    let mut session = Session::open(
+        v5().opening(),
+        SessionNumber(9),
+        MonotonicTime::from_millis(1),
+    );
     session.keep(&[place(7), place(9)], &[id(3)]);
     session.validate();
     let mut client = v5().open();

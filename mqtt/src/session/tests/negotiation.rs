@@ -7,14 +7,14 @@ use quorate_model::session::client_id::ClientId;
 
 use super::harness::{Setup, v3, v5, will};
 use crate::limits::Limits;
-use crate::packet::{ConnAck, Connect, Offer};
+use crate::packet::{ConnAck, Connect, ServerCapabilities};
 use crate::reason::ReasonCode;
-use crate::session::{Opening, Refusal};
+use crate::session::{ConnectParams, ConnectRefusal};
 use crate::version::Version;
 
-fn negotiate(setup: &Setup) -> Result<Opening, Refusal> {
+fn negotiate(setup: &Setup) -> Result<ConnectParams, ConnectRefusal> {
     let fresh = || ClientId::new("fresh").unwrap();
-    Opening::negotiate(&setup.connect, &setup.limits, fresh)
+    ConnectParams::negotiate(&setup.connect, &setup.limits, fresh)
 }
 
 fn of_version(version: Version) -> Setup {
@@ -22,11 +22,11 @@ fn of_version(version: Version) -> Setup {
 }
 
 /// What the CONNACK of that client says beyond what it says to all.
-fn offer(setup: &Setup) -> Offer<'static> {
+fn offer(setup: &Setup) -> ServerCapabilities<'static> {
     let opening = negotiate(setup).unwrap();
     let connack = opening.connack(false, None, &setup.limits);
     assert_eq!(connack.reason, ReasonCode::Success);
-    Offer {
+    ServerCapabilities {
         assigned_client_id: connack.offer.assigned_client_id.map(leak),
         response_information: connack.offer.response_information.map(leak),
         auth_method: connack.offer.auth_method.map(leak),
@@ -41,12 +41,12 @@ fn leak(text: &str) -> &'static str {
 }
 
 /// What every client of a broker with these limits is told.
-fn to_all(limits: &Limits) -> Offer<'static> {
-    Offer {
+fn to_all(limits: &Limits) -> ServerCapabilities<'static> {
+    ServerCapabilities {
         receive_maximum: Some(limits.receive_maximum),
         maximum_packet_size: NonZeroU32::new(limits.max_packet_bytes),
         topic_alias_maximum: limits.topic_alias_maximum,
-        ..Offer::default()
+        ..ServerCapabilities::default()
     }
 }
 
@@ -73,7 +73,7 @@ fn an_empty_client_id() {
             }
             Err(refusal) => {
                 assert!(!is_assigned, "{version} {clean_start}");
-                assert_eq!(refusal, Refusal::NoClientId);
+                assert_eq!(refusal, ConnectRefusal::NoClientId);
                 assert_eq!(refusal.reason(), ReasonCode::ClientIdentifierNotValid);
             }
         }
@@ -96,7 +96,7 @@ fn a_client_id_that_is_too_long() {
     assert!(negotiate(&setup).is_ok());
     assert_eq!(of("abc"), Ok(()));
     let refusal = of("abcd").unwrap_err();
-    assert_eq!(refusal, Refusal::LongClientId { limit: 3 });
+    assert_eq!(refusal, ConnectRefusal::LongClientId { limit: 3 });
     assert_eq!(refusal.reason(), ReasonCode::ClientIdentifierNotValid);
 }
 
@@ -105,7 +105,7 @@ fn a_client_id_that_is_too_long() {
 fn a_client_id_that_is_a_groups() {
     let of = |client_id| negotiate(&v5().with(|connect| connect.client_id = client_id));
     let refusal = of("$share/group/topic").unwrap_err();
-    assert_eq!(refusal, Refusal::GroupClientId);
+    assert_eq!(refusal, ConnectRefusal::GroupClientId);
     assert_eq!(refusal.reason(), ReasonCode::ClientIdentifierNotValid);
     assert!(of("$share/group").is_ok());
 }
@@ -132,14 +132,14 @@ fn what_the_broker_does_not_do_is_told() {
         limits.max_packet_bytes = 999;
         limits.topic_alias_maximum = 0;
     });
-    let expected = Offer {
+    let expected = ServerCapabilities {
         maximum_qos: QoS::AtLeastOnce,
         retain_available: false,
         wildcard_subscriptions: false,
         shared_subscriptions: false,
         receive_maximum: NonZeroU16::new(3),
         maximum_packet_size: NonZeroU32::new(999),
-        ..Offer::default()
+        ..ServerCapabilities::default()
     };
     assert_eq!(offer(&setup), expected);
 }
@@ -313,7 +313,7 @@ fn connack_says_whether_there_was_a_session_and_how_to_go_on() {
         let connack = opening.connack(session_present, data, &setup.limits);
         let expected = ConnAck {
             session_present,
-            offer: Offer {
+            offer: ServerCapabilities {
                 auth_method: Some("m"),
                 auth_data: data,
                 ..to_all(&setup.limits)

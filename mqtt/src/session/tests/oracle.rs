@@ -6,11 +6,11 @@ use std::num::NonZeroU16;
 use quorate_model::retained::QoS;
 
 use crate::codec::PublishHead;
-use crate::message::Passing;
-use crate::moment::Moment;
+use crate::message::MessageRef;
+use crate::moment::MonotonicTime;
 use crate::packet::Packet;
 use crate::reason::ReasonCode;
-use crate::session::{Arrival, Outbox};
+use crate::session::{InboundPublish, Outbox};
 
 /// Watches everything that goes to the client. Every message has a number in its
 /// payload, and later ones have higher numbers.
@@ -51,7 +51,7 @@ pub(super) struct Held {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Owed {
-    pub(super) expires: Moment,
+    pub(super) expires: MonotonicTime,
     pub(super) bytes: usize,
     /// The client did not take packets of its size at some time.
     pub(super) was_too_large: bool,
@@ -119,7 +119,7 @@ impl Oracle {
         }
     }
 
-    pub(super) fn on_arrival(&mut self, arrival: &Arrival<'_>) {
+    pub(super) fn on_arrival(&mut self, arrival: &InboundPublish<'_>) {
         assert!(self.is_open, "heard after the end");
         if arrival.publish.qos == QoS::ExactlyOnce {
             let id = arrival.publish.packet_id.unwrap().get();
@@ -231,7 +231,7 @@ impl Outbox for Oracle {
         }
     }
 
-    fn send_message(&mut self, head: &PublishHead<'_>, message: &Passing<'_>) {
+    fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         assert!(self.is_open, "a message after the end");
         assert!(self.room > 0, "a message without room");
         self.room -= usize::from(self.room < usize::MAX);

@@ -1,9 +1,9 @@
 //! How long a session outlives its connection.
 
 use super::harness::{Client, parcel, v3, v5};
-use crate::moment::Moment;
+use crate::moment::MonotonicTime;
 use crate::reason::ReasonCode;
-use crate::session::Farewell;
+use crate::session::DisconnectReason;
 
 const REFUSED: &str = "DISCONNECT (protocol error); close (protocol error)";
 
@@ -72,7 +72,7 @@ fn for_ever_is_for_ever() {
         .limits(|limits| limits.session_expiry_max_s = u32::MAX)
         .open();
     client.close();
-    assert_eq!(client.session().next_timeout(), Moment::NEVER);
+    assert_eq!(client.session().next_timeout(), MonotonicTime::NEVER);
     assert_eq!(client.wait_s(u64::from(u32::MAX) + 1), "");
 }
 
@@ -141,9 +141,9 @@ fn the_next_connection_has_an_expiry_of_its_own() {
 
 #[test]
 fn the_broker_may_end_it() {
-    let end = Farewell {
+    let end = DisconnectReason {
         ends_session: true,
-        ..Farewell::new(ReasonCode::AdministrativeAction)
+        ..DisconnectReason::new(ReasonCode::AdministrativeAction)
     };
     let mut attached = expiring(10);
     attached.farewell(&end);
@@ -164,7 +164,7 @@ fn a_farewell_to_nobody_changes_nothing() {
     let mut client = expiring(10);
     client.close();
     assert_eq!(
-        client.farewell(&Farewell::new(ReasonCode::ServerShuttingDown)),
+        client.farewell(&DisconnectReason::new(ReasonCode::ServerShuttingDown)),
         ""
     );
     assert_eq!(client.wait_s(9), "");

@@ -1,14 +1,14 @@
 //! What is published for a client that went without a goodbye, and when.
 
 use quorate_model::session::client_id::ClientId;
-use quorate_model::stable_hash::ClientMark;
+use quorate_model::stable_hash::ClientHash;
 
 use super::harness::{Client, QOS, v3, v5, will};
 use crate::message::Message;
-use crate::moment::Moment;
+use crate::moment::MonotonicTime;
 use crate::packet::LastWill;
 use crate::reason::ReasonCode;
-use crate::session::{Context, Farewell, Input, Output};
+use crate::session::{Context, DisconnectReason, Input, Output};
 
 fn with_will(delay_s: u32, session_expiry_s: u32) -> Client {
     v5().with(|connect| {
@@ -166,7 +166,7 @@ fn the_will_of_the_last_connection_counts() {
 
 #[test]
 fn a_client_that_takes_over_its_session_leaves_a_will_without_delay() {
-    let taken_over = Farewell::new(ReasonCode::SessionTakenOver);
+    let taken_over = DisconnectReason::new(ReasonCode::SessionTakenOver);
     let mut client = with_will(0, 100);
     assert_eq!(
         client.farewell(&taken_over),
@@ -184,9 +184,9 @@ fn a_client_that_takes_over_its_session_leaves_a_will_without_delay() {
 #[test]
 fn a_new_session_leaves_the_will_of_the_old_one() {
     let mut client = with_will(10, 100);
-    client.farewell(&Farewell {
+    client.farewell(&DisconnectReason {
         ends_session: true,
-        ..Farewell::new(ReasonCode::SessionTakenOver)
+        ..DisconnectReason::new(ReasonCode::SessionTakenOver)
     });
     assert_eq!(client.close(), "ended; will w");
 
@@ -210,9 +210,9 @@ fn it_is_the_message_of_the_connect() {
             assert_eq!(message.payload(), b"gone");
             assert_eq!(message.traits().qos, qos);
             assert_eq!(message.traits().retain, retain);
-            let publisher = ClientMark::of(&ClientId::new("c").unwrap());
+            let publisher = ClientHash::of(&ClientId::new("c").unwrap());
             assert_eq!(message.traits().publisher, Some(publisher));
-            assert_eq!(message.traits().expires, Moment::NEVER);
+            assert_eq!(message.traits().expires, MonotonicTime::NEVER);
         }
     }
 }

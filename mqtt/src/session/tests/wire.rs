@@ -1,10 +1,10 @@
 //! What goes out of a session, in words.
 
 use crate::codec::PublishHead;
-use crate::message::{Message, Passing};
+use crate::message::{Message, MessageRef};
 use crate::packet::{Acknowledgement, Packet};
 use crate::reason::ReasonCode;
-use crate::session::{Arrival, Delivered, Orphan, Outbox, Output};
+use crate::session::{DeliveryOutcome, InboundPublish, Outbox, Output, Redispatch};
 
 /// Takes down what a session sends.
 #[derive(Debug)]
@@ -29,11 +29,11 @@ pub(super) fn told(output: &Output<'_>) -> Option<String> {
                 dropped => format!(" in place of {dropped}"),
             };
             match fate {
-                Delivered::Sent => return None,
-                Delivered::Queued => format!("queued{dropped}"),
-                Delivered::Known => "known".to_owned(),
-                Delivered::Deferred => "deferred".to_owned(),
-                Delivered::Dropped(reason) => format!("dropped, {reason:?}{dropped}"),
+                DeliveryOutcome::Sent => return None,
+                DeliveryOutcome::Queued => format!("queued{dropped}"),
+                DeliveryOutcome::Known => "known".to_owned(),
+                DeliveryOutcome::Deferred => "deferred".to_owned(),
+                DeliveryOutcome::Dropped(reason) => format!("dropped, {reason:?}{dropped}"),
             }
         }
         Output::Received => "received".to_owned(),
@@ -68,7 +68,7 @@ pub(super) fn told(output: &Output<'_>) -> Option<String> {
     })
 }
 
-fn arrives(arrival: &Arrival<'_>) -> String {
+fn arrives(arrival: &InboundPublish<'_>) -> String {
     let ticket = arrival.ticket.as_ref();
     let ticket = ticket.map(|ticket| format!(" #{}", ticket.packet_id.get()));
     let qos = arrival.publish.qos as u8;
@@ -87,7 +87,7 @@ pub(super) fn will_of(message: &Message) -> String {
     format!("will {}", message.topic())
 }
 
-fn leaving(orphans: &[Orphan]) -> String {
+fn leaving(orphans: &[Redispatch]) -> String {
     let mut line = String::new();
     for orphan in orphans {
         let topic = orphan.message.topic();
@@ -143,7 +143,7 @@ impl Outbox for Wire {
         }
     }
 
-    fn send_message(&mut self, head: &PublishHead<'_>, message: &Passing<'_>) {
+    fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         assert!(self.has_room(), "sent without room");
         assert_eq!(head.payload_bytes, message.payload.len());
         if self.room < usize::MAX {

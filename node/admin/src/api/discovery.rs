@@ -11,7 +11,7 @@ pub struct DiscoveryStatus {
     /// How long ago there was an answer; absent before the first.
     pub answered_s: Option<u64>,
     /// Where cores may be.
-    pub found: Vec<FoundPlace>,
+    pub found: Vec<DiscoveredAddress>,
     /// Why the last search found nothing, or less than it could.
     pub problem: Option<String>,
     /// What mends that.
@@ -21,7 +21,7 @@ pub struct DiscoveryStatus {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct FoundPlace {
+pub struct DiscoveredAddress {
     pub address: String,
     /// Who answers there, or why nobody does; absent if nobody has asked.
     pub answer: Option<String>,

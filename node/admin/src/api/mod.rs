@@ -17,11 +17,11 @@ pub use client::{
 pub use cluster::{
     ClusterStatus, ForceLeaveRequest, NodeState, NodeStatus, Phase, Quorum, ThisNode,
 };
-pub use discovery::{DiscoveryRequest, DiscoveryStatus, FoundPlace};
+pub use discovery::{DiscoveredAddress, DiscoveryRequest, DiscoveryStatus};
 pub use history::HistoryEvent;
 pub use node::JoinRequest;
 pub use problem::{Code, Problem};
 pub use secret::Secret;
-pub use session::{KeptSessionInfo, KeptSessionPage, WaitingInfo};
+pub use session::{BacklogInfo, PersistentSessionInfo, PersistentSessionPage};
 pub use token::{CreateTokenRequest, NewToken, TokenInfo, TokenRole, TokenState};
-pub use work::{Finished, Work, WorkKind};
+pub use work::{Operation, OperationKind, OperationResult};

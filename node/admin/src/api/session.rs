@@ -5,8 +5,8 @@ use utoipa::ToSchema;
 
 /// Some of all sessions that outlive their connections.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct KeptSessionPage {
-    pub sessions: Vec<KeptSessionInfo>,
+pub struct PersistentSessionPage {
+    pub sessions: Vec<PersistentSessionInfo>,
     /// Of all pages.
     pub total: u64,
     /// What the next page begins with; none on the last one.
@@ -14,7 +14,7 @@ pub struct KeptSessionPage {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct KeptSessionInfo {
+pub struct PersistentSessionInfo {
     /// The id of its client.
     pub client: String,
     /// The node that its client is connected to; none if it is away.
@@ -24,7 +24,7 @@ pub struct KeptSessionInfo {
     /// How many messages the cluster keeps that it is not past. Not all of them are for it.
     pub behind: u64,
     /// Those that are for it; none if that was not counted, or for a group.
-    pub waiting: Option<WaitingInfo>,
+    pub waiting: Option<BacklogInfo>,
     pub subscriptions: u64,
     /// The first of its topic filters; only where one session is shown.
     pub filters: Vec<String>,
@@ -32,7 +32,7 @@ pub struct KeptSessionInfo {
 
 /// Messages that wait for a client, or that it has not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct WaitingInfo {
+pub struct BacklogInfo {
     pub messages: u64,
     pub bytes: u64,
     /// Not if there may be more.

@@ -5,12 +5,13 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{AdminClient, ClientError, WRITE_TIMEOUT};
 use crate::api::{
-    BanPage, BanRequest, ClientInfo, ClientPage, KeptSessionInfo, KeptSessionPage, RoutePage,
+    BanPage, BanRequest, ClientInfo, ClientPage, PersistentSessionInfo, PersistentSessionPage,
+    RoutePage,
 };
-use crate::client_control::Span;
+use crate::client_control::PageRequest;
 
 impl AdminClient {
-    pub async fn list_clients(&self, span: &Span) -> Result<ClientPage, ClientError> {
+    pub async fn list_clients(&self, span: &PageRequest) -> Result<ClientPage, ClientError> {
         self.get(&paged("clients", span)).await
     }
 
@@ -23,30 +24,40 @@ impl AdminClient {
             .await
     }
 
-    pub async fn list_sessions(&self, span: &Span) -> Result<KeptSessionPage, ClientError> {
+    pub async fn list_sessions(
+        &self,
+        span: &PageRequest,
+    ) -> Result<PersistentSessionPage, ClientError> {
         self.get(&paged("sessions", span)).await
     }
 
-    pub async fn neediest_sessions(&self, limit: u32) -> Result<KeptSessionPage, ClientError> {
+    pub async fn neediest_sessions(
+        &self,
+        limit: u32,
+    ) -> Result<PersistentSessionPage, ClientError> {
         self.get(&format!("/api/v1/sessions/backlog?limit={limit}"))
             .await
     }
 
-    pub async fn show_session(&self, client: &str) -> Result<KeptSessionInfo, ClientError> {
+    pub async fn show_session(&self, client: &str) -> Result<PersistentSessionInfo, ClientError> {
         self.get(&format!("/api/v1/sessions/by-client/{}", encoded(client)))
             .await
     }
 
-    pub async fn list_routes(&self, span: &Span) -> Result<RoutePage, ClientError> {
+    pub async fn list_routes(&self, span: &PageRequest) -> Result<RoutePage, ClientError> {
         self.get(&paged("routes", span)).await
     }
 
-    pub async fn match_routes(&self, topic: &str, span: &Span) -> Result<RoutePage, ClientError> {
+    pub async fn match_routes(
+        &self,
+        topic: &str,
+        span: &PageRequest,
+    ) -> Result<RoutePage, ClientError> {
         let path = paged("routes/match", span);
         self.get(&format!("{path}&topic={}", encoded(topic))).await
     }
 
-    pub async fn list_bans(&self, span: &Span) -> Result<BanPage, ClientError> {
+    pub async fn list_bans(&self, span: &PageRequest) -> Result<BanPage, ClientError> {
         self.get(&paged("bans", span)).await
     }
 
@@ -64,7 +75,7 @@ impl AdminClient {
     }
 }
 
-fn paged(what: &str, span: &Span) -> String {
+fn paged(what: &str, span: &PageRequest) -> String {
     let from = span.from.as_deref().map(encoded);
     let from = from.map_or_else(String::new, |from| format!("&from={from}"));
     format!("/api/v1/{what}?limit={}{from}", span.limit)

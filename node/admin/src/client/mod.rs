@@ -16,7 +16,7 @@ pub use self::error::ClientError;
 pub use self::url::UrlError;
 use crate::api::{
     ClusterStatus, Code, CreateTokenRequest, DiscoveryRequest, DiscoveryStatus, ForceLeaveRequest,
-    HistoryEvent, JoinRequest, NewToken, Problem, TokenInfo, Work,
+    HistoryEvent, JoinRequest, NewToken, Operation, Problem, TokenInfo,
 };
 
 /// Answered from the node's memory.
@@ -100,7 +100,7 @@ impl AdminClient {
         self.post("/api/v1/node/leave", &Nothing {}).await
     }
 
-    pub async fn work(&self) -> Result<Option<Work>, ClientError> {
+    pub async fn work(&self) -> Result<Option<Operation>, ClientError> {
         self.get("/api/v1/node/operation").await
     }
 

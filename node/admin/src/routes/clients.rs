@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::App;
 use super::extract::{JsonBody, PathOf, QueryOf};
 use crate::api::{BanPage, BanRequest, ClientInfo, ClientPage, Problem, RoutePage};
-use crate::client_control::Span;
+use crate::client_control::PageRequest;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct SpanQuery {
@@ -17,8 +17,8 @@ pub(super) struct SpanQuery {
 }
 
 impl SpanQuery {
-    pub(super) fn check(self) -> Result<Span, Problem> {
-        Span::check(self.from, self.limit)
+    pub(super) fn check(self) -> Result<PageRequest, Problem> {
+        PageRequest::check(self.from, self.limit)
     }
 }
 
@@ -130,7 +130,7 @@ pub(super) async fn matching(
     State(app): State<App>,
     QueryOf(query): QueryOf<TopicQuery>,
 ) -> Result<Json<RoutePage>, Problem> {
-    let span = Span::check(query.from, query.limit)?;
+    let span = PageRequest::check(query.from, query.limit)?;
     let found = app.control.clients().match_routes(query.topic, span);
     found.await.map(Json)
 }

@@ -1,4 +1,4 @@
-//! HTTP to [`Control`] and back.
+//! HTTP to [`AdminService`] and back.
 
 mod answer;
 mod clients;
@@ -24,14 +24,14 @@ use utoipa_axum::routes;
 
 use self::answer::Refusal;
 pub(crate) use self::guard::Exposure;
-use crate::control::Control;
+use crate::control::AdminService;
 
 /// The longest body that is read. The largest request is a few hundred bytes.
 pub(crate) const MAX_BODY_BYTES: usize = 64 * 1024;
 
 #[derive(Clone)]
 struct App {
-    control: Arc<dyn Control>,
+    control: Arc<dyn AdminService>,
     openapi: Bytes,
 }
 
@@ -42,7 +42,7 @@ struct App {
 ))]
 struct Description;
 
-pub(crate) fn router(control: Arc<dyn Control>, exposure: Exposure) -> Router {
+pub(crate) fn router(control: Arc<dyn AdminService>, exposure: Exposure) -> Router {
     let (router, openapi) = OpenApiRouter::with_openapi(Description::openapi())
         .routes(routes!(cluster::status))
         .routes(routes!(cluster::history))

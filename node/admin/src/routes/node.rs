@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 
 use super::App;
 use super::extract::JsonBody;
-use crate::api::{DiscoveryRequest, DiscoveryStatus, JoinRequest, Problem, Work};
+use crate::api::{DiscoveryRequest, DiscoveryStatus, JoinRequest, Operation, Problem};
 
 /// Forms a cluster of this node alone.
 #[utoipa::path(
@@ -63,11 +63,11 @@ pub(super) async fn leave(State(app): State<App>) -> Result<StatusCode, Problem>
     path = "/api/v1/node/operation",
     tag = "node",
     responses(
-        (status = OK, body = Option<Work>),
+        (status = OK, body = Option<Operation>),
         (status = "default", description = "Why not", body = Problem)
     )
 )]
-pub(super) async fn work(State(app): State<App>) -> Result<Json<Option<Work>>, Problem> {
+pub(super) async fn work(State(app): State<App>) -> Result<Json<Option<Operation>>, Problem> {
     app.control.work().await.map(Json)
 }
 

@@ -6,7 +6,7 @@ use axum::extract::State;
 use super::App;
 use super::clients::SpanQuery;
 use super::extract::{PathOf, QueryOf};
-use crate::api::{KeptSessionInfo, KeptSessionPage, Problem};
+use crate::api::{PersistentSessionInfo, PersistentSessionPage, Problem};
 
 /// The sessions that the cluster keeps, by the ids of their clients.
 #[utoipa::path(
@@ -18,14 +18,14 @@ use crate::api::{KeptSessionInfo, KeptSessionPage, Problem};
         ("limit" = Option<u32>, Query, description = "From 1 to 1000; 100 unless given")
     ),
     responses(
-        (status = OK, body = KeptSessionPage),
+        (status = OK, body = PersistentSessionPage),
         (status = "default", description = "Why not", body = Problem)
     )
 )]
 pub(super) async fn list(
     State(app): State<App>,
     QueryOf(query): QueryOf<SpanQuery>,
-) -> Result<Json<KeptSessionPage>, Problem> {
+) -> Result<Json<PersistentSessionPage>, Problem> {
     let span = query.check()?;
     app.control.clients().list_sessions(span).await.map(Json)
 }
@@ -37,14 +37,14 @@ pub(super) async fn list(
     tag = "sessions",
     params(("limit" = Option<u32>, Query, description = "From 1 to 1000; 100 unless given")),
     responses(
-        (status = OK, body = KeptSessionPage),
+        (status = OK, body = PersistentSessionPage),
         (status = "default", description = "Why not", body = Problem)
     )
 )]
 pub(super) async fn neediest(
     State(app): State<App>,
     QueryOf(query): QueryOf<SpanQuery>,
-) -> Result<Json<KeptSessionPage>, Problem> {
+) -> Result<Json<PersistentSessionPage>, Problem> {
     let limit = query.check()?.limit;
     let found = app.control.clients().neediest_sessions(limit);
     found.await.map(Json)
@@ -57,13 +57,13 @@ pub(super) async fn neediest(
     tag = "sessions",
     params(("client" = String, Path, description = "The client id")),
     responses(
-        (status = OK, body = KeptSessionInfo),
+        (status = OK, body = PersistentSessionInfo),
         (status = "default", description = "Why not", body = Problem)
     )
 )]
 pub(super) async fn show(
     State(app): State<App>,
     PathOf(client): PathOf<String>,
-) -> Result<Json<KeptSessionInfo>, Problem> {
+) -> Result<Json<PersistentSessionInfo>, Problem> {
     app.control.clients().show_session(client).await.map(Json)
 }

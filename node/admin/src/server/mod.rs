@@ -26,7 +26,7 @@ use tracing::{error, warn};
 use self::connection::{DRAIN, run_connection};
 use self::listener::Listener;
 pub use self::socket::AdminSocket;
-use crate::control::Control;
+use crate::control::AdminService;
 use crate::routes::{Exposure, router};
 use crate::socket_path::PathTooLong;
 
@@ -58,7 +58,7 @@ pub enum BindError {
 /// Serves until `shutdown` completes, then removes the socket's file.
 pub async fn serve_unix(
     socket: AdminSocket,
-    control: Arc<dyn Control>,
+    control: Arc<dyn AdminService>,
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let (listener, file) = socket.into_parts();
@@ -75,7 +75,7 @@ pub async fn serve_unix(
 /// Serves until `shutdown` completes. Refuses any address but loopback.
 pub async fn serve_tcp(
     listener: TcpListener,
-    control: Arc<dyn Control>,
+    control: Arc<dyn AdminService>,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), BindError> {
     let address = listener.local_addr().map_err(BindError::NoAddress)?;

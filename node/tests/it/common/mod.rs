@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use futures::FutureExt;
-use quorate_admin::api::{Finished, Problem, Work, WorkKind};
+use quorate_admin::api::{Operation, OperationKind, OperationResult, Problem};
 use quorate_admin::{AdminSocket, serve_unix};
 use scripted_node::ScriptedNode;
 use tempfile::TempDir;
@@ -123,9 +123,9 @@ impl Served {
     }
 }
 
-pub(crate) fn step(step: &str, done: Option<u64>) -> Work {
-    Work {
-        kind: WorkKind::Join,
+pub(crate) fn step(step: &str, done: Option<u64>) -> Operation {
+    Operation {
+        kind: OperationKind::Join,
         step: step.to_owned(),
         done,
         total: done.map(|_| 3_400),
@@ -134,9 +134,9 @@ pub(crate) fn step(step: &str, done: Option<u64>) -> Work {
     }
 }
 
-pub(crate) fn finished(message: &str, error: Option<Problem>) -> Work {
+pub(crate) fn finished(message: &str, error: Option<Problem>) -> Operation {
     let mut work = step("done", None);
-    work.finished = Some(Finished {
+    work.finished = Some(OperationResult {
         ok: error.is_none(),
         message: message.to_owned(),
         error,

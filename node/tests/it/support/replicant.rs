@@ -13,9 +13,9 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
 use quorate_transport::{
-    Authority, AuthorityHash, Caller, Credentials, Environment, Hello, JoinToken, NodeKey,
-    PROTOCOLS, Parts, PeerDirectory, PeerIdentity, Serve, Service, Subject, Transport,
-    TransportConfig,
+    CaFingerprint, Caller, CertificateAuthority, Credentials, Environment, Hello, JoinToken,
+    NodeKey, PROTOCOLS, PeerDirectory, PeerIdentity, Serve, Service, Subject, Transport,
+    TransportConfig, TransportParts,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use tokio::runtime::Runtime;
@@ -44,7 +44,7 @@ impl Replicant {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let now = Timestamp::new(now.as_millis().try_into().unwrap());
         let (cluster, node) = (ClusterId::new(1), NodeId::new(1));
-        let authority = Authority::make(cluster, 1, now).unwrap();
+        let authority = CertificateAuthority::make(cluster, 1, now).unwrap();
         let key = NodeKey::generate().unwrap();
         let identity = PeerIdentity {
             roles: Roles::Replicant,
@@ -61,7 +61,7 @@ impl Replicant {
         let runtime = Runtime::new().unwrap();
         let _within = runtime.enter();
         let socket = UdpSocket::bind(address).unwrap();
-        let transport = Transport::start(Parts {
+        let transport = Transport::start(TransportParts {
             config: TransportConfig::default(),
             environment: Environment::system(1),
             socket: quinn::TokioRuntime.wrap_udp_socket(socket).unwrap(),
@@ -80,7 +80,7 @@ impl Replicant {
             serve: Arc::new(NothingToAsk),
             refusals: Arc::default(),
         });
-        let pinned = AuthorityHash::of(authority.certificate());
+        let pinned = CaFingerprint::of(authority.certificate());
         let token = JoinToken::make(TokenRole::Core, pinned).unwrap();
         Self {
             core_address: format!("{name}:{}", address.port()),

@@ -10,7 +10,7 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, TransportConfig};
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{ClusterId, NodeId, Timestamp};
-use quorate_transport::{Authority, NodeKey, PeerIdentity, Subject};
+use quorate_transport::{CertificateAuthority, NodeKey, PeerIdentity, Subject};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::default_provider;
 use rustls::crypto::verify_tls13_signature;
@@ -48,7 +48,7 @@ impl Stranger {
                 .unwrap()
                 .as_millis() as u64,
         );
-        let authority = Authority::make(cluster, 1, now).unwrap();
+        let authority = CertificateAuthority::make(cluster, 1, now).unwrap();
         let key = NodeKey::generate().unwrap();
         let identity = PeerIdentity {
             roles: Roles::Core,

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_admin::Span;
+use quorate_admin::PageRequest;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, LastWill, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
@@ -417,7 +417,7 @@ pub(crate) fn a_replicant_dies(tiers: &mut Tiers) {
         let took = start.elapsed();
         println!("a node was given up after {took:?}");
         let admin = tiers.replicants[0].node.client();
-        let span = Span {
+        let span = PageRequest {
             from: None,
             limit: 9,
         };

@@ -1,7 +1,7 @@
 //! What operators see of clients, and do with them, on any node.
 
 use quorate_admin::api::BanRequest;
-use quorate_admin::{AdminClient, Span};
+use quorate_admin::{AdminClient, PageRequest};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -31,7 +31,7 @@ pub(crate) fn clients_of_all_nodes(tiers: &Tiers) {
 
 async fn look(admin: &AdminClient, tiers: &Tiers) {
     let name = |replicant: usize| tiers.replicants[replicant].node.name.clone();
-    let span = |from: &str, limit| Span {
+    let span = |from: &str, limit| PageRequest {
         from: Some(from.to_owned()),
         limit,
     };

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{LogId, RaftLogReader as _, RaftSnapshotBuilder as _, StorageError, Vote};
-use quorate_model::mutant::{Mutant, Planted};
+use quorate_model::mutant::{ActiveMutant, Mutant};
 use quorate_raft_store::{Engine as _, SledEngine, StoreConfig, StoreError, Tree, Write};
 
 use super::{Opened, Random, entry, open_configured, open_disk};
@@ -102,7 +102,9 @@ async fn write(directory: &Path, limit: u64) -> Result<(), String> {
 fn config() -> StoreConfig {
     let early = std::env::var_os(ACKNOWLEDGE_EARLY);
     StoreConfig {
-        planted: early.map_or(Planted::NOTHING, |_| Planted::new(Mutant::AckBeforeSync)),
+        planted: early.map_or(ActiveMutant::NOTHING, |_| {
+            ActiveMutant::new(Mutant::AckBeforeSync)
+        }),
         ..StoreConfig::default()
     }
 }

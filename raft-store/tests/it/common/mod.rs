@@ -17,8 +17,8 @@ use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, Vote};
 use quorate_faults::files::wait_until_unlocked;
 use quorate_raft_store::{
-    Capture, Engine, Image, LogStore, Machine, MachineError, Payload, SegmentEngine, SledEngine,
-    SnapshotFile, StateMachineStore, StoreConfig, StoreError, open,
+    Capture, Engine, LogStore, Machine, MachineError, Payload, SegmentEngine, SledEngine,
+    SnapshotEncoder, SnapshotFile, StateMachineStore, StoreConfig, StoreError, open,
 };
 
 openraft::declare_raft_types!(
@@ -51,7 +51,7 @@ const CHUNK_BYTES: usize = 200_000;
 
 struct ChainImage(Vec<Vec<u8>>);
 
-impl Image for ChainImage {
+impl SnapshotEncoder for ChainImage {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.pop()
     }

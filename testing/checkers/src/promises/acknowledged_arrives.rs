@@ -1,9 +1,9 @@
 //! The promise that an acknowledgement is.
 
-use super::{Judgement, owed};
-use crate::story::Story;
+use super::{CheckResult, owed};
+use crate::story::IndexedHistory;
 
-pub(super) fn check(story: &Story) -> Judgement {
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
     owed::check(story, |sent, _, subscription| {
         sent.acknowledged.filter(|_| subscription.qos > 0)
     })
@@ -13,7 +13,7 @@ pub(super) fn check(story: &Story) -> Judgement {
 mod tests {
     use super::super::SECOND;
     use super::*;
-    use crate::history::Harm;
+    use crate::history::FaultEffect;
     use crate::script::Script;
 
     fn judged(script: &Script) -> usize {
@@ -65,7 +65,7 @@ mod tests {
             .subscribe(1, "t", 1)
             .enter(2, "speaker", "rep2")
             .break_off(1)
-            .fault("cut off", &["rep1"], Harm::Silence)
+            .fault("cut off", &["rep1"], FaultEffect::Silence)
             .wait(7 * SECOND)
             .publish(2, "m1", "t", 1)
             .acknowledge("m1")

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Judgement, SECOND, SENT_AWAY, seconds};
+use super::{CheckResult, SECOND, SENT_AWAY, seconds};
 use crate::history::Micros;
-use crate::story::{Connection, Leaving, Story};
+use crate::story::{Connection, IndexedHistory, Leaving};
 
 /// By then those that a message is for have it, or were given up. Subscriptions and clients that
 /// come wait for no more.
@@ -23,8 +23,8 @@ struct Question<'a> {
     answered: Option<Micros>,
 }
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     for (number, connection) in &story.connections {
         let Some(entered) = connection.entered else {
             continue;
@@ -54,7 +54,7 @@ pub(super) fn check(story: &Story) -> Judgement {
     judgement
 }
 
-fn is_replaced(story: &Story, number: u32, connection: &Connection, at: Micros) -> bool {
+fn is_replaced(story: &IndexedHistory, number: u32, connection: &Connection, at: Micros) -> bool {
     let later = story
         .connections
         .range(number + 1..)
@@ -63,7 +63,7 @@ fn is_replaced(story: &Story, number: u32, connection: &Connection, at: Micros) 
     later.any(|later| later.client == connection.client)
 }
 
-fn questions(story: &Story) -> impl Iterator<Item = Question<'_>> {
+fn questions(story: &IndexedHistory) -> impl Iterator<Item = Question<'_>> {
     let messages = story.messages.values();
     let messages = messages
         .filter(|sent| sent.message.qos > 0 && !sent.is_will && sent.repeated.is_none())
@@ -88,7 +88,7 @@ fn questions(story: &Story) -> impl Iterator<Item = Question<'_>> {
     messages.chain(requests)
 }
 
-fn check_answer(judgement: &mut Judgement, story: &Story, question: &Question<'_>) {
+fn check_answer(judgement: &mut CheckResult, story: &IndexedHistory, question: &Question<'_>) {
     let end = question.began + ANSWERED;
     let Some(asker) = story.connections.get(&question.connection) else {
         return;
@@ -115,7 +115,7 @@ fn check_answer(judgement: &mut Judgement, story: &Story, question: &Question<'_
 }
 
 /// Whoever is not let in tries again, there or elsewhere.
-fn check_knocks(judgement: &mut Judgement, story: &Story) {
+fn check_knocks(judgement: &mut CheckResult, story: &IndexedHistory) {
     let mut outside = BTreeMap::<&str, (Micros, Vec<&str>)>::new();
     for connection in story.connections.values() {
         let client = connection.client.as_str();
@@ -144,7 +144,7 @@ fn check_knocks(judgement: &mut Judgement, story: &Story) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Harm;
+    use crate::history::FaultEffect;
     use crate::script::Script;
 
     #[test]
@@ -152,7 +152,7 @@ mod tests {
         for (struck, expected) in [("core1", 1), ("rep1", 0)] {
             let script = Script::new()
                 .enter(1, "client", "rep1")
-                .fault("killed", &[struck], Harm::Death)
+                .fault("killed", &[struck], FaultEffect::Death)
                 .end(1);
             let judgement = check(&script.story());
             assert_eq!(judgement.violations.len(), expected, "{struck}");
@@ -170,7 +170,7 @@ mod tests {
         for (what, expected) in [("core1 is killed", 1), ("the disk of core1 is full", 0)] {
             let script = Script::new()
                 .enter(1, "client", "rep1")
-                .fault(what, &["core1"], Harm::Death)
+                .fault(what, &["core1"], FaultEffect::Death)
                 .publish(1, "m1", "t", 1)
                 .refuse("m1")
                 .wait(ANSWERED)
@@ -185,7 +185,7 @@ mod tests {
         for (struck, expected) in [("rep2", 3), ("rep1", 0)] {
             let script = Script::new()
                 .enter(1, "client", "rep1")
-                .fault("cut off", &[struck], Harm::Silence)
+                .fault("cut off", &[struck], FaultEffect::Silence)
                 .publish(1, "m1", "t", 1)
                 .ask_for(1, "t")
                 .knock(2, "other", "rep1")

@@ -1,11 +1,11 @@
 //! Nothing is invented, damaged, or sent to the wrong client.
 
-use super::{Judgement, seconds};
+use super::{CheckResult, seconds};
 use crate::history::{Micros, Receipt};
-use crate::story::{Session, Story};
+use crate::story::{IndexedHistory, Session};
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     for session in &story.sessions {
         for (at, receipt) in &session.receipts {
             judgement.checked += 1;
@@ -28,7 +28,12 @@ pub(super) fn check(story: &Story) -> Judgement {
     judgement
 }
 
-fn wrong(story: &Story, session: &Session, at: Micros, receipt: &Receipt) -> Option<&'static str> {
+fn wrong(
+    story: &IndexedHistory,
+    session: &Session,
+    at: Micros,
+    receipt: &Receipt,
+) -> Option<&'static str> {
     let Some(sent) = story.messages.get(&receipt.id) else {
         return Some("which nobody has sent");
     };

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::Judgement;
+use super::CheckResult;
 use crate::history::Micros;
-use crate::story::{Session, Story};
+use crate::story::{IndexedHistory, Session};
 
 /// Filter and node, or client and node.
 type Pair<'a> = (&'a str, &'a str);
@@ -16,8 +16,8 @@ struct Expected<'a> {
     possible: BTreeSet<Pair<'a>>,
 }
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     let (routes, clients) = (routes(story), clients(story));
     for census in &story.censuses {
         let known = census.routes.iter().flat_map(|(filter, nodes)| {
@@ -33,7 +33,7 @@ pub(super) fn check(story: &Story) -> Judgement {
 }
 
 /// Those whose clients are there to the end.
-fn connected(story: &Story) -> impl Iterator<Item = &Session> {
+fn connected(story: &IndexedHistory) -> impl Iterator<Item = &Session> {
     story.sessions.iter().filter(|session| {
         let last = session.connections.last();
         let last = last.and_then(|number| story.connections.get(number));
@@ -41,7 +41,7 @@ fn connected(story: &Story) -> impl Iterator<Item = &Session> {
     })
 }
 
-fn clients(story: &Story) -> Expected<'_> {
+fn clients(story: &IndexedHistory) -> Expected<'_> {
     let clients = connected(story).map(|it| (it.client.as_str(), it.node.as_str()));
     let clients: BTreeSet<Pair<'_>> = clients.collect();
     Expected {
@@ -51,7 +51,7 @@ fn clients(story: &Story) -> Expected<'_> {
     }
 }
 
-fn routes(story: &Story) -> Expected<'_> {
+fn routes(story: &IndexedHistory) -> Expected<'_> {
     let held = connected(story).flat_map(|session| {
         let held = session.subscriptions.iter().filter(|it| it.until.is_none());
         held.map(|it| (it.filter.as_str(), session.node.as_str()))
@@ -71,8 +71,8 @@ fn routes(story: &Story) -> Expected<'_> {
 impl Expected<'_> {
     fn compare(
         &self,
-        judgement: &mut Judgement,
-        story: &Story,
+        judgement: &mut CheckResult,
+        story: &IndexedHistory,
         node: &str,
         known: &BTreeSet<Pair<'_>>,
     ) {
@@ -99,7 +99,7 @@ impl Expected<'_> {
 }
 
 /// When a client of that name came last, or somebody subscribed to that filter.
-fn last_asked(story: &Story, name: &str) -> Micros {
+fn last_asked(story: &IndexedHistory, name: &str) -> Micros {
     let connections = story.connections.values();
     let came = connections
         .filter(|it| it.client == name)

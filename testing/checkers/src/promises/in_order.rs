@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Judgement, seconds};
-use crate::story::{Sent, Session, Story};
+use super::{CheckResult, seconds};
+use crate::story::{IndexedHistory, Sent, Session};
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     for session in &story.sessions {
         let mut received = BTreeSet::new();
         let mut latest = BTreeMap::<(u32, &str, u8), (&Sent, u64)>::new();

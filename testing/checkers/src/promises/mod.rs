@@ -25,22 +25,22 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::history::Micros;
-use crate::story::Story;
+use crate::story::IndexedHistory;
 
 pub const SECOND: Micros = 1_000_000;
 /// When it is back, it learns by then what it has missed, and sends its clients away.
 const SENT_AWAY: Micros = 15 * SECOND;
 
 #[derive(Debug)]
-pub struct Promise {
+pub struct Property {
     pub name: &'static str,
     pub text: &'static str,
-    check: fn(&Story) -> Judgement,
+    check: fn(&IndexedHistory) -> CheckResult,
 }
 
 /// How one promise was kept.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
-pub struct Judgement {
+pub struct CheckResult {
     /// How many things there were that could have broken it.
     pub checked: u64,
     pub violations: Vec<Violation>,
@@ -56,15 +56,15 @@ pub struct Violation {
     pub about: Vec<String>,
 }
 
-impl Promise {
-    pub fn judge(&self, story: &Story) -> Judgement {
+impl Property {
+    pub fn judge(&self, story: &IndexedHistory) -> CheckResult {
         let mut judgement = (self.check)(story);
         judgement.violations.sort_by_key(|it| it.span.end);
         judgement
     }
 }
 
-impl Judgement {
+impl CheckResult {
     fn fault(&mut self, span: Range<Micros>, about: &[&str], what: String) {
         self.violations.push(Violation {
             what,
@@ -74,94 +74,94 @@ impl Judgement {
     }
 }
 
-pub const ALL: &[Promise] = &[
-    Promise {
+pub const ALL: &[Property] = &[
+    Property {
         name: "acknowledged arrives",
         text: "A message of QoS 1 or 2 that was acknowledged reaches every subscriber that was \
                there before it and stays.",
         check: acknowledged_arrives::check,
     },
-    Promise {
+    Property {
         name: "visible after SUBACK",
         text: "What is published on any node after a SUBACK reaches the subscriber, whatever its \
                QoS, while nothing fails.",
         check: visible::check,
     },
-    Promise {
+    Property {
         name: "once",
         text: "A message of QoS 2 comes once; one of QoS 1 comes again only where it says so.",
         check: once::check,
     },
-    Promise {
+    Property {
         name: "in order",
         text: "What one client publishes to a topic with one QoS comes in that order.",
         check: in_order::check,
     },
-    Promise {
+    Property {
         name: "genuine",
         text: "Clients get what others have sent, as it was sent, and what they have asked for.",
         check: genuine::check,
     },
-    Promise {
+    Property {
         name: "one owner",
         text: "When a client has come in somewhere, its older connection is granted nothing more.",
         check: one_owner::check,
     },
-    Promise {
+    Property {
         name: "register",
         text: "Who subscribes gets the retained message that was acknowledged last: retained \
                messages are linearizable.",
         check: register::check,
     },
-    Promise {
+    Property {
         name: "retained converge",
         text: "In the end, all nodes retain the same messages, and no acknowledged one is \
                lost to an older one.",
         check: retained_converge::check,
     },
-    Promise {
+    Property {
         name: "one of a group",
         text: "A message for shared subscribers reaches one member of each group.",
         check: one_of_a_group::check,
     },
-    Promise {
+    Property {
         name: "wills once",
         text: "The will of a client that is gone without a goodbye is published once, and that \
                of one that said goodbye is not.",
         check: wills_once::check,
     },
-    Promise {
+    Property {
         name: "equal views",
         text: "Two nodes that have applied the same revision have the same state.",
         check: views::check,
     },
-    Promise {
+    Property {
         name: "no ghosts",
         text: "In the end, all nodes know the routes and clients that there are, and no others.",
         check: ghosts::check,
     },
-    Promise {
+    Property {
         name: "sessions last",
         text: "Who comes back finds its session, at whatever node, and whatever has failed.",
         check: sessions_last::check,
     },
-    Promise {
+    Property {
         name: "operators",
         text: "Nodes join, leave and are removed as operators say, and tell what they know.",
         check: operators::check,
     },
-    Promise {
+    Property {
         name: "no crash",
         text: "No node ends by itself unless its disk fails, and each stops when it is told to.",
         check: no_crash::check,
     },
-    Promise {
+    Property {
         name: "recovery",
         text: "When nothing fails any more, all nodes serve and know the same within 30 s, and \
                take what is asked of them.",
         check: recovery::check,
     },
-    Promise {
+    Property {
         name: "availability",
         text: "No client is disconnected or left without an acknowledgement for 15 s unless its \
                own node is struck, or most cores are.",

@@ -1,13 +1,13 @@
 //! Nodes do not fall over.
 
-use super::{Judgement, seconds};
-use crate::story::Story;
+use super::{CheckResult, seconds};
+use crate::story::IndexedHistory;
 
 /// A node whose disk fails ends as well, and is no crash in the history.
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement {
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult {
         checked: 1,
-        ..Judgement::default()
+        ..CheckResult::default()
     };
     for (at, node, how) in &story.crashes {
         let what = format!("{node} ended by itself at {}: {how}.", seconds(*at));

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{Judgement, SECOND, seconds};
+use super::{CheckResult, SECOND, seconds};
 use crate::history::Micros;
-use crate::story::Story;
+use crate::story::IndexedHistory;
 
 const EXACTLY_ONCE: u8 = 2;
 /// A client that has come to another node reads no longer than that what the first one had sent.
 const READ_LATE: Micros = SECOND;
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     for session in &story.sessions {
         let mut first = BTreeMap::new();
         // What was kept for subscribers comes again with each subscription.

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Judgement, SECOND, seconds};
+use super::{CheckResult, SECOND, seconds};
 use crate::history::{Micros, Phase};
-use crate::story::{Sent, Session, Story};
+use crate::story::{IndexedHistory, Sent, Session};
 
 /// What a node had when it was lost may get to another member as well, or to none.
 const AFTERMATH: Micros = 8 * SECOND;
 
-pub(super) fn check(story: &Story) -> Judgement {
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
     let mut groups = BTreeMap::<(&str, &str), Vec<&Session>>::new();
     for session in &story.sessions {
         for subscription in &session.subscriptions {
@@ -19,7 +19,7 @@ pub(super) fn check(story: &Story) -> Judgement {
             }
         }
     }
-    let mut judgement = Judgement::default();
+    let mut judgement = CheckResult::default();
     for ((group, filter), members) in groups {
         let mut receivers = BTreeMap::<&str, BTreeMap<&str, &str>>::new();
         // What a member has left behind comes to another one, and says so.
@@ -87,7 +87,7 @@ fn kept_since(members: &[&Session], filter: &str) -> Option<Micros> {
 }
 
 /// Since when somebody has been in the group who was there to the end.
-fn first_that_stayed(story: &Story, members: &[&Session], filter: &str) -> Option<Micros> {
+fn first_that_stayed(story: &IndexedHistory, members: &[&Session], filter: &str) -> Option<Micros> {
     story.phase(Phase::Over)?;
     let stayed = members.iter().filter(|member| {
         let last = member.connections.last();
@@ -99,14 +99,14 @@ fn first_that_stayed(story: &Story, members: &[&Session], filter: &str) -> Optio
     held.map(|it| it.since).min()
 }
 
-fn may_be_lost<'a>(story: &'a Story, sent: &Sent, mut nodes: Vec<&'a str>) -> bool {
+fn may_be_lost<'a>(story: &'a IndexedHistory, sent: &Sent, mut nodes: Vec<&'a str>) -> bool {
     let publisher = story.connection_of(sent);
     nodes.extend(publisher.map(|it| it.node.as_str()));
     let certain = sent.acknowledged.unwrap_or(sent.began);
     story.is_struck(&nodes, sent.began..certain + AFTERMATH, AFTERMATH)
 }
 
-fn report(judgement: &mut Judgement, group: &str, sent: &Sent, receivers: &[&str]) {
+fn report(judgement: &mut CheckResult, group: &str, sent: &Sent, receivers: &[&str]) {
     let message = &sent.message;
     let who = match receivers {
         [] => "no member".to_owned(),
@@ -127,7 +127,7 @@ fn report(judgement: &mut Judgement, group: &str, sent: &Sent, receivers: &[&str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Harm;
+    use crate::history::FaultEffect;
     use crate::script::Script;
 
     #[test]
@@ -140,7 +140,7 @@ mod tests {
                 .subscribe(2, "$share/g/s", 1)
                 .publish(2, "m1", "s", 1)
                 .acknowledge("m1")
-                .fault("killed", &["rep1"], Harm::Silence)
+                .fault("killed", &["rep1"], FaultEffect::Silence)
                 .heal()
         };
         let none = script();

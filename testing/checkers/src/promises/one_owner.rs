@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::contradiction::contradiction;
-use super::{Judgement, SECOND, seconds};
-use crate::history::{Harm, Micros};
+use super::{CheckResult, SECOND, seconds};
+use crate::history::{FaultEffect, Micros};
 use crate::linearizable::Span;
 use crate::linearizable::unique::Access;
-use crate::story::{Connection, Story};
+use crate::story::{Connection, IndexedHistory};
 
 /// A node that is cut off learns so late that a client is elsewhere.
 const LEASE: Micros = 6 * SECOND;
@@ -29,7 +29,7 @@ struct Service<'a> {
     is_grant: bool,
 }
 
-pub(super) fn check(story: &Story) -> Judgement {
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
     let mut clients = BTreeMap::<&str, Client>::new();
     for (number, connection) in &story.connections {
         let client = clients.entry(&connection.client).or_default();
@@ -67,7 +67,7 @@ pub(super) fn check(story: &Story) -> Judgement {
             });
         }
     }
-    let mut judgement = Judgement::default();
+    let mut judgement = CheckResult::default();
     for (name, client) in clients {
         judgement.checked += client.spans.len() as u64;
         if let Some((span, tale)) = contradiction(&client.spans, &client.tales) {
@@ -79,7 +79,7 @@ pub(super) fn check(story: &Story) -> Judgement {
 }
 
 /// What clients have sent, and the cluster has said yes to.
-fn grants(story: &Story) -> impl Iterator<Item = Service<'_>> {
+fn grants(story: &IndexedHistory) -> impl Iterator<Item = Service<'_>> {
     story.messages.values().filter_map(|sent| {
         Some(Service {
             connection: sent.connection,
@@ -90,7 +90,7 @@ fn grants(story: &Story) -> impl Iterator<Item = Service<'_>> {
     })
 }
 
-fn deliveries(story: &Story) -> impl Iterator<Item = Service<'_>> {
+fn deliveries(story: &IndexedHistory) -> impl Iterator<Item = Service<'_>> {
     let receipts = story.sessions.iter().flat_map(|session| &session.receipts);
     receipts.filter_map(|(at, receipt)| {
         let sent = story.messages.get(&receipt.id)?;
@@ -105,14 +105,14 @@ fn deliveries(story: &Story) -> impl Iterator<Item = Service<'_>> {
 }
 
 /// Whether the node could not know better.
-fn is_excused(story: &Story, connection: &Connection, service: &Service<'_>) -> bool {
+fn is_excused(story: &IndexedHistory, connection: &Connection, service: &Service<'_>) -> bool {
     let Range { start, end } = service.span;
     let nodes = [connection.node.as_str()];
     let mut troubles = story.troubles(&nodes, start..end + 1, LEASE);
     troubles.any(|it| {
         // By then it knows that it may not know, and grants nothing until it does.
         let is_fenced = it.span.start + LEASE < start;
-        it.harm == Harm::Silence && !(service.is_grant && is_fenced)
+        it.harm == FaultEffect::Silence && !(service.is_grant && is_fenced)
     })
 }
 
@@ -145,14 +145,14 @@ mod tests {
         let judgement = check(&under_way.story());
         assert_eq!(judgement.violations.len(), 0);
         let cut_off = script()
-            .fault("cut off", &["rep1"], Harm::Silence)
+            .fault("cut off", &["rep1"], FaultEffect::Silence)
             .enter(2, "roamer", "rep2")
             .publish(1, "m1", "t", 1)
             .acknowledge("m1");
         let judgement = check(&cut_off.story());
         assert_eq!(judgement.violations.len(), 0);
         let not_fenced = script()
-            .fault("cut off", &["rep1"], Harm::Silence)
+            .fault("cut off", &["rep1"], FaultEffect::Silence)
             .enter(2, "roamer", "rep2")
             .wait(LEASE)
             .publish(1, "m1", "t", 1)

@@ -1,10 +1,10 @@
 //! What operators say is done.
 
-use super::{Judgement, seconds};
-use crate::story::Story;
+use super::{CheckResult, seconds};
+use crate::story::IndexedHistory;
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     for (at, what, refusal) in &story.commands {
         judgement.checked += 1;
         if let Some(why) = refusal {

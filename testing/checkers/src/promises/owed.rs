@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Judgement, SECOND, SENT_AWAY, seconds};
+use super::{CheckResult, SECOND, SENT_AWAY, seconds};
 use crate::history::{Micros, Phase};
-use crate::story::{Sent, Session, Story, Subscription};
+use crate::story::{IndexedHistory, Sent, Session, Subscription};
 
 /// A message that was taken is on its way to its subscribers by then.
 const SENT: Micros = SECOND / 20;
@@ -15,9 +15,9 @@ type Stream<'a> = (u32, &'a str, u8);
 /// Looks at all subscriptions, each with the messages that were sent while it held. `is_owed` says
 /// which of them it must have got, if its client stays, and since when that is certain.
 pub(super) fn check(
-    story: &Story,
+    story: &IndexedHistory,
     is_owed: impl Fn(&Sent, &Session, &Subscription) -> Option<Micros>,
-) -> Judgement {
+) -> CheckResult {
     let mut by_topic = BTreeMap::<&str, Vec<&Sent>>::new();
     for sent in story.messages.values().filter(|sent| !sent.is_will) {
         by_topic.entry(&sent.message.topic).or_default().push(sent);
@@ -25,7 +25,7 @@ pub(super) fn check(
     for sent in by_topic.values_mut() {
         sent.sort_unstable_by_key(|sent| sent.began);
     }
-    let mut judgement = Judgement::default();
+    let mut judgement = CheckResult::default();
     for session in &story.sessions {
         let received = session.receipts.iter().map(|(_, it)| it.id.as_str());
         let received: BTreeSet<&str> = received.collect();
@@ -74,7 +74,7 @@ fn stream(sent: &Sent) -> Stream<'_> {
 }
 
 /// Of each stream, the last message that came. All before it should have.
-fn latest<'a>(story: &'a Story, session: &Session) -> BTreeMap<Stream<'a>, usize> {
+fn latest<'a>(story: &'a IndexedHistory, session: &Session) -> BTreeMap<Stream<'a>, usize> {
     let mut latest = BTreeMap::new();
     let received = session.receipts.iter().filter(|(_, it)| !it.retain);
     for sent in received.filter_map(|(_, it)| story.messages.get(&it.id)) {
@@ -85,7 +85,7 @@ fn latest<'a>(story: &'a Story, session: &Session) -> BTreeMap<Stream<'a>, usize
 }
 
 /// To the end: there was time for everything.
-fn stays(story: &Story, session: &Session) -> bool {
+fn stays(story: &IndexedHistory, session: &Session) -> bool {
     let last = session.connections.last();
     let last = last.and_then(|connection| story.connections.get(connection));
     let is_left = session.ended.is_some() || last.is_none_or(|it| it.left.is_some());
@@ -93,13 +93,13 @@ fn stays(story: &Story, session: &Session) -> bool {
 }
 
 /// A node that was cut off may go on with later messages until it sends its clients away.
-fn is_calm(story: &Story, session: &Session, sent: &Sent, certain: Micros) -> bool {
+fn is_calm(story: &IndexedHistory, session: &Session, sent: &Sent, certain: Micros) -> bool {
     !story.is_struck(&[&session.node], sent.began..certain + 1, SENT_AWAY)
 }
 
 fn report(
-    judgement: &mut Judgement,
-    story: &Story,
+    judgement: &mut CheckResult,
+    story: &IndexedHistory,
     session: &Session,
     subscription: &Subscription,
     sent: &Sent,

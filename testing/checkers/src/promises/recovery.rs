@@ -1,13 +1,13 @@
 //! The cluster heals by itself.
 
-use super::{Judgement, SECOND, seconds};
+use super::{CheckResult, SECOND, seconds};
 use crate::history::{Micros, Phase};
-use crate::story::Story;
+use crate::story::IndexedHistory;
 
 const BOUND: Micros = 30 * SECOND;
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     let Some(healed) = story.phase(Phase::Healed) else {
         return judgement;
     };
@@ -34,7 +34,7 @@ pub(super) fn check(story: &Story) -> Judgement {
 }
 
 /// When all is well, whoever comes is let in, and what is published is taken.
-fn check_last_words(judgement: &mut Judgement, story: &Story, settled: Micros) {
+fn check_last_words(judgement: &mut CheckResult, story: &IndexedHistory, settled: Micros) {
     let knocks = story.connections.values();
     for knock in knocks.filter(|it| settled <= it.asked) {
         judgement.checked += 1;

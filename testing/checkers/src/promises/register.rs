@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::contradiction::contradiction;
-use super::{Judgement, seconds};
+use super::{CheckResult, seconds};
 use crate::linearizable::Span;
 use crate::linearizable::unique::Access;
-use crate::story::{Read, Sent, Story};
+use crate::story::{IndexedHistory, Read, Sent};
 
 /// Writes and reads of one topic.
 #[derive(Default)]
@@ -15,7 +15,7 @@ struct Topic<'a> {
     tales: Vec<String>,
 }
 
-pub(super) fn check(story: &Story) -> Judgement {
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
     let mut topics = BTreeMap::<&str, Topic<'_>>::new();
     for read in &story.reads {
         topics.entry(&read.topic).or_default().read(story, read);
@@ -25,7 +25,7 @@ pub(super) fn check(story: &Story) -> Judgement {
             topic.write(story, sent);
         }
     }
-    let mut judgement = Judgement::default();
+    let mut judgement = CheckResult::default();
     for (name, topic) in topics {
         judgement.checked += topic.spans.len() as u64;
         if let Some((span, tale)) = contradiction(&topic.spans, &topic.tales) {
@@ -37,7 +37,7 @@ pub(super) fn check(story: &Story) -> Judgement {
 }
 
 impl<'a> Topic<'a> {
-    fn write(&mut self, story: &Story, sent: &'a Sent) {
+    fn write(&mut self, story: &IndexedHistory, sent: &'a Sent) {
         let completed = sent.acknowledged;
         self.spans.push(Span {
             invoked: sent.began,
@@ -53,7 +53,7 @@ impl<'a> Topic<'a> {
         ));
     }
 
-    fn read(&mut self, story: &Story, read: &'a Read) {
+    fn read(&mut self, story: &IndexedHistory, read: &'a Read) {
         let Some((at, message)) = &read.answer else {
             return;
         };

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Judgement, SECOND, seconds};
+use super::{CheckResult, SECOND, seconds};
 use crate::history::{Micros, Phase};
-use crate::story::{Read, Sent, Story};
+use crate::story::{IndexedHistory, Read, Sent};
 
 /// Until then, what was never acknowledged may be written: its node may have been cut off.
 const ON_ITS_WAY: Micros = 30 * SECOND;
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     let Some(settled) = story.phase(Phase::Settled) else {
         return judgement;
     };

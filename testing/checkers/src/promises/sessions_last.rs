@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Judgement, seconds};
-use crate::story::{Connection, Story};
+use super::{CheckResult, seconds};
+use crate::story::{Connection, IndexedHistory};
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     let mut latest = BTreeMap::<&str, &Connection>::new();
     for connection in story.connections.values().filter(|it| it.is_lasting) {
         let Some(entered) = connection.entered else {
@@ -35,7 +35,7 @@ pub(super) fn check(story: &Story) -> Judgement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Harm;
+    use crate::history::FaultEffect;
     use crate::script::Script;
 
     #[test]
@@ -44,7 +44,7 @@ mod tests {
             let script = Script::new()
                 .resume(1, "listener", "rep1")
                 .break_off(1)
-                .fault("killed", &[struck], Harm::Death)
+                .fault("killed", &[struck], FaultEffect::Death)
                 .begin_anew(2, "listener", "rep1");
             let judgement = check(&script.story());
             assert_eq!(judgement.violations.len(), 1, "{struck}");

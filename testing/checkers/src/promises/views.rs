@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Judgement, seconds};
-use crate::story::{Story, View};
+use super::{CheckResult, seconds};
+use crate::story::{IndexedHistory, View};
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     let mut first = BTreeMap::<u64, &View>::new();
     for view in &story.views {
         let other = *first.entry(view.revision).or_insert(view);

@@ -1,16 +1,16 @@
 //! A SUBACK means that all nodes know of the subscription. What one promises for acknowledged
 //! messages and faults, this does for all messages while nothing is broken.
 
-use super::{Judgement, SECOND, owed};
-use crate::history::{Harm, Micros};
-use crate::story::Story;
+use super::{CheckResult, SECOND, owed};
+use crate::history::{FaultEffect, Micros};
+use crate::story::IndexedHistory;
 
 /// By then a node has read what a client has sent.
 const READ: Micros = SECOND;
 /// So long after a fault, what has no acknowledgement may still get lost.
 const AFTERMATH: Micros = 10 * SECOND;
 
-pub(super) fn check(story: &Story) -> Judgement {
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
     owed::check(story, |sent, session, subscription| {
         let began = sent.began;
         let publisher = story.connection_of(sent)?;
@@ -30,7 +30,7 @@ pub(super) fn check(story: &Story) -> Judgement {
         let is_calm = || {
             let nodes = [publisher.node.as_str(), &there.node];
             let mut troubles = story.troubles(&nodes, began..began + READ, AFTERMATH);
-            troubles.all(|it| it.harm == Harm::Delay && taken.is_some())
+            troubles.all(|it| it.harm == FaultEffect::Delay && taken.is_some())
         };
         (is_read && !is_dropped && is_calm()).then(|| taken.unwrap_or(began + READ))
     })
@@ -49,7 +49,7 @@ mod tests {
                 .enter(2, "speaker", "rep2")
                 .subscribe(1, "t", 0);
             let script = match fails {
-                true => script.fault("cut", &["rep1"], Harm::Silence).heal(),
+                true => script.fault("cut", &["rep1"], FaultEffect::Silence).heal(),
                 false => script,
             };
             script.publish(2, "m1", "t", 0).over()

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{Judgement, SECOND, seconds};
+use super::{CheckResult, SECOND, seconds};
 use crate::history::{Micros, Phase};
-use crate::story::{Connection, Leaving, Sent, Session, Story};
+use crate::story::{Connection, IndexedHistory, Leaving, Sent, Session};
 
 /// By then the cluster knows that a client has said goodbye; and who publishes a will instead
 /// of another may be lost with it.
 const AFTERMATH: Micros = 8 * SECOND;
 
-pub(super) fn check(story: &Story) -> Judgement {
-    let mut judgement = Judgement::default();
+pub(super) fn check(story: &IndexedHistory) -> CheckResult {
+    let mut judgement = CheckResult::default();
     if story.phase(Phase::Over).is_none() {
         return judgement;
     }
@@ -44,7 +44,7 @@ pub(super) fn check(story: &Story) -> Judgement {
 }
 
 /// How many copies of each will came to each session.
-fn copies(story: &Story) -> BTreeMap<&str, BTreeMap<usize, usize>> {
+fn copies(story: &IndexedHistory) -> BTreeMap<&str, BTreeMap<usize, usize>> {
     let mut copies = BTreeMap::<&str, BTreeMap<usize, usize>>::new();
     for (number, session) in story.sessions.iter().enumerate() {
         for (_, receipt) in session.receipts.iter().filter(|(_, it)| !it.retain) {
@@ -58,7 +58,7 @@ fn copies(story: &Story) -> BTreeMap<&str, BTreeMap<usize, usize>> {
 }
 
 /// `None`: it never came in, or faults leave it open.
-fn is_due(story: &Story, number: u32, connection: &Connection) -> Option<bool> {
+fn is_due(story: &IndexedHistory, number: u32, connection: &Connection) -> Option<bool> {
     let entered = connection.entered?;
     let struck = |within| story.is_struck(&[&connection.node], within, AFTERMATH);
     match connection.left {
@@ -74,7 +74,7 @@ fn is_due(story: &Story, number: u32, connection: &Connection) -> Option<bool> {
 }
 
 /// Whether the client came to another node before that could know of the goodbye.
-fn moves_on(story: &Story, number: u32, connection: &Connection, parted: Micros) -> bool {
+fn moves_on(story: &IndexedHistory, number: u32, connection: &Connection, parted: Micros) -> bool {
     let later = story
         .connections
         .range(number + 1..)
@@ -84,7 +84,7 @@ fn moves_on(story: &Story, number: u32, connection: &Connection, parted: Micros)
 }
 
 /// To the end, on one connection.
-fn stayed(story: &Story, session: &Session) -> bool {
+fn stayed(story: &IndexedHistory, session: &Session) -> bool {
     let [only] = session.connections[..] else {
         return false;
     };
@@ -104,7 +104,7 @@ fn wanted(session: &Session, mortal: &Connection, will: &Sent) -> bool {
 }
 
 fn report(
-    judgement: &mut Judgement,
+    judgement: &mut CheckResult,
     session: &Session,
     mortal: &Connection,
     will: &Sent,

@@ -8,10 +8,12 @@ use std::ops::Range;
 pub use self::parts::{
     Connection, Fault, Leaving, Read, Request, Sent, Session, Subscription, View, Wish,
 };
-use crate::history::{Action, Answer, Census, Entry, Event, Harm, Message, Micros, Phase, Stage};
+use crate::history::{
+    Action, Census, Entry, Event, FaultEffect, Message, Micros, Phase, Response, Stage,
+};
 
 #[derive(Debug, Default)]
-pub struct Story {
+pub struct IndexedHistory {
     pub connections: BTreeMap<u32, Connection>,
     pub sessions: Vec<Session>,
     /// By their ids.
@@ -59,7 +61,7 @@ enum Operation {
     Other,
 }
 
-impl Story {
+impl IndexedHistory {
     pub fn of(entries: &[Entry]) -> Self {
         let mut story = Self::default();
         for entry in entries {
@@ -269,13 +271,13 @@ impl Story {
         }
     }
 
-    fn complete(&mut self, at: Micros, number: u64, answer: &Answer) {
+    fn complete(&mut self, at: Micros, number: u64, answer: &Response) {
         // A message may be sent again after it was acknowledged, so operations are kept.
         let Some(operation) = self.operations.get(&number) else {
             return;
         };
         match (operation, answer) {
-            (Operation::Connect(connection), Answer::Entered { session_present }) => {
+            (Operation::Connect(connection), Response::Entered { session_present }) => {
                 self.enter(at, *connection, *session_present);
             }
             (Operation::Subscribe { request, qos }, _) => {
@@ -317,7 +319,7 @@ impl Story {
                     sent.acknowledged = Some(at).filter(|_| sent.message.qos > 0);
                 }
             }
-            (Operation::Read(read), Answer::Retained { message }) => {
+            (Operation::Read(read), Response::Retained { message }) => {
                 self.reads[*read].answer = Some((at, message.clone()));
             }
             _ => {}
@@ -408,7 +410,7 @@ impl Story {
     }
 
     /// Faults that keep any of those nodes from their work, and what comes of them for `aftermath`
-    /// more. With `Harm::Delay`, work goes on.
+    /// more. With `FaultEffect::Delay`, work goes on.
     pub fn troubles<'a>(
         &'a self,
         nodes: &'a [&'a str],
@@ -419,7 +421,7 @@ impl Story {
             let is_then = fault.span.start < within.end
                 && within.start < fault.span.end.saturating_add(aftermath);
             is_then
-                && fault.harm != Harm::None
+                && fault.harm != FaultEffect::None
                 && fault
                     .nodes
                     .iter()
@@ -436,7 +438,7 @@ impl Story {
     /// Whether one of those nodes has lost what it had, or did not hear of others.
     pub fn is_struck(&self, nodes: &[&str], within: Range<Micros>, aftermath: Micros) -> bool {
         let mut troubles = self.troubles(nodes, within, aftermath);
-        troubles.any(|it| it.harm != Harm::Delay)
+        troubles.any(|it| it.harm != FaultEffect::Delay)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::history::{Harm, Message, Micros, Receipt};
+use crate::history::{FaultEffect, Message, Micros, Receipt};
 use crate::topics;
 
 #[derive(Debug)]
@@ -102,7 +102,7 @@ pub struct Read {
 pub struct Fault {
     pub what: String,
     pub nodes: Vec<String>,
-    pub harm: Harm,
+    pub harm: FaultEffect,
     pub span: Range<Micros>,
     pub evidence: Option<String>,
 }

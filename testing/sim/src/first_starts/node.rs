@@ -2,10 +2,10 @@
 
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
-use quorate_model::cluster::probe::{Promise, Sighting};
-use quorate_model::cluster::rules::Forming;
+use quorate_model::cluster::probe::{BootstrapPromise, ProbeResponse};
+use quorate_model::cluster::rules::BootstrapState;
 use quorate_model::ids::{ClusterId, NodeId};
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 use quorate_model::timing::Timing;
 
 pub(super) struct Node {
@@ -22,12 +22,12 @@ pub(super) struct Node {
 /// Changes as a whole, or not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Disk {
-    pub(super) promise: Option<Promise>,
+    pub(super) promise: Option<BootstrapPromise>,
     pub(super) cluster: Option<ClusterId>,
 }
 
 pub(super) struct Process {
-    pub(super) forming: Forming,
+    pub(super) forming: BootstrapState,
     pub(super) joining: Option<ClusterId>,
     pub(super) round: u64,
     pub(super) asked: Asked,
@@ -36,9 +36,9 @@ pub(super) struct Process {
 /// What a round of questions has brought so far.
 #[derive(Default)]
 pub(super) struct Asked {
-    pub(super) began_with: Option<Promise>,
+    pub(super) began_with: Option<BootstrapPromise>,
     pub(super) awaited: Vec<u64>,
-    pub(super) seen: Vec<Sighting>,
+    pub(super) seen: Vec<ProbeResponse>,
 }
 
 impl Node {
@@ -53,11 +53,17 @@ impl Node {
         }
     }
 
-    pub(super) fn start(&mut self, planted: Planted) {
+    pub(super) fn start(&mut self, planted: ActiveMutant) {
         self.life += 1;
         let expects = Some(self.expects);
         self.process = Some(Process {
-            forming: Forming::new(self.node(), self.name(), expects, &Timing::DEFAULT, planted),
+            forming: BootstrapState::new(
+                self.node(),
+                self.name(),
+                expects,
+                &Timing::DEFAULT,
+                planted,
+            ),
             joining: None,
             // Answers to questions of a former life are none to this one.
             round: self.life << 32,
@@ -79,9 +85,9 @@ impl Node {
     }
 
     /// How it answers; not at all if it does not run.
-    pub(super) fn sighting(&self) -> Option<Sighting> {
+    pub(super) fn sighting(&self) -> Option<ProbeResponse> {
         let process = self.process.as_ref()?;
-        Some(Sighting {
+        Some(ProbeResponse {
             node: self.node(),
             name: self.name(),
             roles: self.roles,

@@ -5,10 +5,10 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 use quorate_checkers::rng::Rng;
 use quorate_model::cluster::member::Roles;
-use quorate_model::cluster::probe::{Promise, Sighting};
-use quorate_model::cluster::rules::{Round, Step, may_promise};
+use quorate_model::cluster::probe::{BootstrapPromise, ProbeResponse};
+use quorate_model::cluster::rules::{BootstrapAction, ProbeRound, may_promise};
 use quorate_model::ids::ClusterId;
-use quorate_model::mutant::{Mutant, Planted};
+use quorate_model::mutant::{ActiveMutant, Mutant};
 
 use super::node::{Disk, Node};
 use super::plan::{FirstFaultKind, FirstPlan, LOAD_MS};
@@ -49,15 +49,15 @@ type PromiseKey = usize;
 
 struct Run<'a> {
     plan: &'a FirstPlan,
-    planted: Planted,
+    planted: ActiveMutant,
     rng: Rng,
     now_ms: u64,
     /// By time, then by the order in which they were made, and for which life of whom.
     events: BinaryHeap<Reverse<(u64, u64, u64, Event)>>,
     made: u64,
     nodes: Vec<Node>,
-    promises: Vec<Promise>,
-    answers: Vec<Sighting>,
+    promises: Vec<BootstrapPromise>,
+    answers: Vec<ProbeResponse>,
     writes: Vec<Write>,
     formed: BTreeSet<ClusterId>,
     outcome: FirstOutcome,
@@ -73,13 +73,13 @@ struct Write {
 /// What is to be on the disk, if it still may be by then.
 #[derive(Clone)]
 enum Change {
-    Promise(Promise),
-    Release(Promise),
-    Form(Promise),
+    Promise(BootstrapPromise),
+    Release(BootstrapPromise),
+    Form(BootstrapPromise),
     Join(ClusterId),
 }
 
-pub fn run(plan: &FirstPlan, planted: Planted) -> FirstOutcome {
+pub fn run(plan: &FirstPlan, planted: ActiveMutant) -> FirstOutcome {
     let nodes = plan.cores + plan.replicants;
     let mut run = Run {
         plan,
@@ -307,7 +307,7 @@ impl Run<'_> {
         // Whatever comes from now on is too late.
         process.round += 1;
         let silent = process.asked.awaited.iter().map(ToString::to_string);
-        let asked = Round {
+        let asked = ProbeRound {
             began_with: process.asked.began_with.clone(),
             silent: silent.collect(),
             seen: process.asked.seen.clone(),
@@ -316,29 +316,29 @@ impl Run<'_> {
         self.take(id, step, promise);
     }
 
-    fn take(&mut self, id: u64, step: Step, promise: Option<Promise>) {
+    fn take(&mut self, id: u64, step: BootstrapAction, promise: Option<BootstrapPromise>) {
         match (step, promise) {
-            (Step::Propose, None) => {
+            (BootstrapAction::Propose, None) => {
                 let node = &self.nodes[id as usize];
-                let promise = Promise {
+                let promise = BootstrapPromise {
                     founder: node.node(),
                     founder_name: node.name(),
                     cluster: ClusterId::new(u128::from(self.rng.draw())),
                 };
                 self.write(id, Change::Promise(promise), None);
             }
-            (Step::Ask(nodes), Some(promise)) => {
+            (BootstrapAction::Ask(nodes), Some(promise)) => {
                 self.promises.push(promise);
                 let key = self.promises.len() - 1;
                 let whom = nodes.iter().map(|node| node.get() - 1).collect();
                 return self.ask(id, whom, Some(key));
             }
-            (Step::Release, Some(promise)) => {
+            (BootstrapAction::Release, Some(promise)) => {
                 self.outcome.released += 1;
                 self.write(id, Change::Release(promise), None);
             }
-            (Step::Form, Some(promise)) => self.write(id, Change::Form(promise), None),
-            (Step::Join(cluster), promise) => {
+            (BootstrapAction::Form, Some(promise)) => self.write(id, Change::Form(promise), None),
+            (BootstrapAction::Join(cluster), promise) => {
                 let own = promise.filter(|it| it.founder == self.nodes[id as usize].node());
                 if let Some(own) = own {
                     self.write(id, Change::Release(own), None);

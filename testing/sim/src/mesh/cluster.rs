@@ -25,7 +25,7 @@ use crate::panics;
 use crate::runtime::lock;
 use crate::simulation::{self, TICK};
 use quorate_checkers::rng::Rng;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 
 /// How often it is looked whether everything has settled.
 const WATCH: Duration = Duration::from_millis(50);
@@ -50,7 +50,7 @@ pub struct MeshOutcome {
 }
 
 /// Runs `plan` to its end or to the first broken promise.
-pub fn run(plan: &MeshPlan, planted: Planted, keeps_story: bool) -> MeshOutcome {
+pub fn run(plan: &MeshPlan, planted: ActiveMutant, keeps_story: bool) -> MeshOutcome {
     let world = Arc::new(World::new(plan.clone(), planted, keeps_story));
     let mut cluster = Cluster::new(Arc::clone(&world));
     let settled = cluster.run();

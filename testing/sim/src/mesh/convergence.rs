@@ -9,8 +9,8 @@ use quorate_model::ids::{NodeId, Timestamp};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
-use quorate_replicant::Standing;
-use quorate_wiring::Member;
+use quorate_replicant::Readiness;
+use quorate_wiring::ClusterHandle;
 
 use crate::mesh::client::client_id;
 use crate::mesh::event::{Life, Observation, ViewDigest};
@@ -25,12 +25,14 @@ pub fn unsettled(machines: &[Arc<Machine>]) -> Vec<String> {
     for machine in machines {
         let problem = match machine.member() {
             None => Err(String::from("does not run")),
-            Some(Member::Core(node)) => check_core(&node, machines).map(|(leads, revision)| {
-                leaders += u64::from(leads);
-                revisions.insert(revision);
-            }),
-            Some(Member::Replicant(node)) => match *node.watch_standing().borrow() {
-                Standing::Ready => {
+            Some(ClusterHandle::Core(node)) => {
+                check_core(&node, machines).map(|(leads, revision)| {
+                    leaders += u64::from(leads);
+                    revisions.insert(revision);
+                })
+            }
+            Some(ClusterHandle::Replicant(node)) => match *node.watch_standing().borrow() {
+                Readiness::Ready => {
                     revisions.insert(node.report().applied);
                     Ok(())
                 }
@@ -50,9 +52,9 @@ pub fn unsettled(machines: &[Arc<Machine>]) -> Vec<String> {
 }
 
 /// What a node holds now, if it is far enough for that.
-pub fn look_at(member: &Member) -> Option<Observation> {
+pub fn look_at(member: &ClusterHandle) -> Option<Observation> {
     match member {
-        Member::Core(node) => {
+        ClusterHandle::Core(node) => {
             let seen = node.core()?.read_stale(|state| {
                 let view = state.view();
                 let lives = view.routes().filter_map(|(node, _, incarnation)| {
@@ -63,7 +65,7 @@ pub fn look_at(member: &Member) -> Option<Observation> {
             });
             Some(Observation::Routes { lives: seen.value })
         }
-        Member::Replicant(node) => {
+        ClusterHandle::Replicant(node) => {
             let revision = node.report().applied;
             let misfits = node.misfits();
             let mut seen = None;
@@ -105,8 +107,8 @@ pub fn record(machines: &[Arc<Machine>], clients: u32) -> Record {
 fn first_core(machines: &[Arc<Machine>]) -> Option<(Core, CoreNode)> {
     let members = machines.iter().filter_map(|machine| machine.member());
     let mut cores = members.filter_map(|member| match member {
-        Member::Core(node) => Some((node.core()?, node)),
-        Member::Replicant(_) => None,
+        ClusterHandle::Core(node) => Some((node.core()?, node)),
+        ClusterHandle::Replicant(_) => None,
     });
     cores.next()
 }

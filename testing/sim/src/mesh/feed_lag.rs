@@ -9,7 +9,7 @@ use openraft::TokioInstant;
 use quorate_core::Role;
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
-use quorate_wiring::Member;
+use quorate_wiring::ClusterHandle;
 
 use crate::mesh::cluster::Cluster;
 use crate::mesh::convergence;
@@ -18,7 +18,7 @@ use crate::mesh::plan::MeshPlan;
 use crate::mesh::world::World;
 use crate::runtime::lock;
 use crate::simulation::TICK;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 
 /// By then, replicants that came before all cores were there follow one that is theirs.
 const SPREAD: Duration = Duration::from_secs(45);
@@ -55,7 +55,7 @@ impl FeedLag {
 pub fn measure(
     replicants: u64,
     changes_per_second: u64,
-    planted: Planted,
+    planted: ActiveMutant,
 ) -> Result<FeedLag, String> {
     let plan = MeshPlan::measuring(replicants, changes_per_second);
     let world = Arc::new(World::new(plan, planted, false));
@@ -103,8 +103,8 @@ fn measure_in(cluster: &mut Cluster) -> Option<FeedLag> {
     watch.lags.sort_unstable();
     let members = cluster.machines.iter().filter_map(|it| it.member());
     let misfits = members.map(|member| match member {
-        Member::Replicant(node) => node.misfits(),
-        Member::Core(_) => 0,
+        ClusterHandle::Replicant(node) => node.misfits(),
+        ClusterHandle::Core(_) => 0,
     });
     Some(FeedLag {
         misfits: misfits.sum(),
@@ -180,7 +180,7 @@ impl Watch {
 
 fn leads(machine: &Machine) -> bool {
     match machine.member() {
-        Some(Member::Core(node)) => {
+        Some(ClusterHandle::Core(node)) => {
             let core = node.core();
             core.is_some_and(|core| core.metrics().role == Role::Leader)
         }
@@ -190,20 +190,20 @@ fn leads(machine: &Machine) -> bool {
 
 fn applied(machine: &Machine) -> u64 {
     match machine.member() {
-        Some(Member::Core(node)) => {
+        Some(ClusterHandle::Core(node)) => {
             let core = node.core();
             core.map_or(0, |core| {
                 core.read_stale(|state| state.revision().get()).value
             })
         }
-        Some(Member::Replicant(node)) => node.report().applied,
+        Some(ClusterHandle::Replicant(node)) => node.report().applied,
         None => 0,
     }
 }
 
 /// Adds this replicant's part of the routes. One proposal is on its way; what has become due
 /// meanwhile is the next, as in a broker.
-pub async fn add_routes(member: Member, machine: u64, world: Arc<World>) {
+pub async fn add_routes(member: ClusterHandle, machine: u64, world: Arc<World>) {
     let Some(changes_per_second) = world.plan.measured_changes else {
         return;
     };

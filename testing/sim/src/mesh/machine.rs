@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
-use quorate_wiring::Member;
+use quorate_wiring::ClusterHandle;
 
 use crate::clock::SimClock;
 use crate::drive::Drive;
@@ -30,7 +30,7 @@ pub struct Machine {
     pub processor: Option<Arc<Processor>>,
     pub drive: Drive,
     lives: AtomicU64,
-    member: Mutex<Option<Member>>,
+    member: Mutex<Option<ClusterHandle>>,
     /// Whether the broker may serve, by the clock of its process.
     may_serve: AtomicBool,
     /// Clients that have knocked; none if nobody serves them.
@@ -59,11 +59,11 @@ impl Machine {
     }
 
     /// What runs here, seen from outside.
-    pub fn member(&self) -> Option<Member> {
+    pub fn member(&self) -> Option<ClusterHandle> {
         lock(&self.member).clone()
     }
 
-    pub fn set_member(&self, member: Member) {
+    pub fn set_member(&self, member: ClusterHandle) {
         lock(&self.member).replace(member);
     }
 

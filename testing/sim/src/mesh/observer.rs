@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use quorate_broker::Neighbours;
+use quorate_broker::Peers;
 use quorate_core::ApplyObserver;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
 use quorate_model::state::reply::Applied;
-use quorate_wiring::Heeding;
+use quorate_wiring::BrokerObserver;
 
 use crate::mesh::event::{Cursor, Life, Observation, Step, ViewDigest};
 use crate::mesh::process::Process;
@@ -18,14 +18,14 @@ const VALIDATE_EVERY: u64 = 64;
 
 pub struct Observer {
     process: Arc<Process>,
-    heeding: Heeding,
+    heeding: BrokerObserver,
 }
 
 impl Observer {
-    pub fn new(process: Arc<Process>, neighbours: Neighbours) -> Self {
+    pub fn new(process: Arc<Process>, neighbours: Peers) -> Self {
         Self {
             process,
-            heeding: Heeding::new(neighbours),
+            heeding: BrokerObserver::new(neighbours),
         }
     }
 

@@ -8,13 +8,13 @@ use std::{fmt, io};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quinn::AsyncUdpSocket;
-use quorate_broker::{Neighbours, Tenure, Turns};
-use quorate_core::{CoreNode, DiskError, FaultPoint, JoinOrder, NodeIdentity, Phase, Surroundings};
+use quorate_broker::{Peers, ServingLease, SteppedBroker};
+use quorate_core::{CoreNode, DiskError, FaultPoint, JoinOptions, NodeIdentity, Phase, Platform};
 use quorate_core::{IoMode, WallClock};
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_raft_store::{Engine, StoreError};
 use quorate_replicant::{self as replicant, Replicant, ReplicantIdentity};
-use quorate_wiring::{ClusterPlane, Member, fence};
+use quorate_wiring::{ClusterControlPlane, ClusterHandle, fence};
 
 use crate::mesh::event::Observation;
 use crate::mesh::feed_lag;
@@ -53,7 +53,7 @@ impl Process {
     /// Returns when the node gives up, which none may.
     pub async fn run(self: Arc<Self>, life: u64) -> turmoil::Result {
         self.observe(Observation::Started { life });
-        let neighbours = Neighbours::default();
+        let neighbours = Peers::default();
         let member = match self.start(&neighbours).await {
             Ok(member) => member,
             Err(error) => return self.stop(&error),
@@ -62,7 +62,7 @@ impl Process {
         if !self.machine.roles.is_replicant() {
             return self.stop(&member.failed().await);
         }
-        neighbours.serve(Tenure::Over);
+        neighbours.serve(ServingLease::Over);
         quorate_core::spawn(fence(member.clone(), neighbours.clone(), false));
         let (id, world) = (self.machine.id, Arc::clone(&self.world));
         quorate_core::spawn(feed_lag::add_routes(member.clone(), id, world));
@@ -74,12 +74,12 @@ impl Process {
         self.stop(&failure)
     }
 
-    async fn start(self: &Arc<Self>, neighbours: &Neighbours) -> Result<Member, String> {
+    async fn start(self: &Arc<Self>, neighbours: &Peers) -> Result<ClusterHandle, String> {
         let hands = Arc::new(Hands(Arc::clone(self)));
         if !self.machine.roles.is_core() {
             let node = Replicant::start(settings::replicant(self, neighbours), hands);
             let node = node.map_err(|error| error.to_string())?;
-            return Ok(Member::Replicant(node));
+            return Ok(ClusterHandle::Replicant(node));
         }
         let started = CoreNode::start(
             settings::core(self, neighbours),
@@ -89,19 +89,19 @@ impl Process {
         );
         let node = started.await.map_err(|error| error.to_string())?;
         quorate_core::spawn(join(node.clone()));
-        Ok(Member::Core(node))
+        Ok(ClusterHandle::Core(node))
     }
 
     /// Begins when the node may serve, as a process does.
-    async fn serve(&self, member: Member, neighbours: Neighbours) -> String {
+    async fn serve(&self, member: ClusterHandle, neighbours: Peers) -> String {
         while neighbours.is_fenced() {
             tokio::time::sleep(LOOK).await;
         }
         let wait = Duration::from_millis(self.world.plan.visibility_wait_ms);
-        let (plane, proposing) = ClusterPlane::new(member, wait);
+        let (plane, proposing) = ClusterControlPlane::new(member, wait);
         quorate_core::spawn(proposing);
         let config = settings::broker(self);
-        let turns = Turns::start(config, plane, neighbours.clone(), wall_now);
+        let turns = SteppedBroker::start(config, plane, neighbours.clone(), wall_now);
         let mut turns = match turns {
             Ok(turns) => turns,
             Err(error) => return error.to_string(),
@@ -118,7 +118,7 @@ impl Process {
     }
 
     /// Each reactor has one, in any order.
-    fn take_turns(&self, turns: &mut Turns) -> io::Result<()> {
+    fn take_turns(&self, turns: &mut SteppedBroker) -> io::Result<()> {
         while let Some(visitor) = self.machine.take_visitor() {
             turns.admit(visitor)?;
         }
@@ -159,7 +159,7 @@ impl Process {
 async fn join(node: CoreNode) {
     while node.phase() != Phase::Member {
         if node.phase() == Phase::Idle {
-            let order = JoinOrder {
+            let order = JoinOptions {
                 core: format!("{}:{PORT}", address(1)),
                 token: None,
                 may_wipe: true,
@@ -188,7 +188,7 @@ impl DiskUser for Process {
 /// The machine in the hands of one process.
 struct Hands(Arc<Process>);
 
-impl Surroundings for Hands {
+impl Platform for Hands {
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
         let bytes = self.0.machine.drive.load_identity();
         let identity = bytes.map(|bytes| NodeIdentity::decode(&bytes)).transpose();
@@ -242,7 +242,7 @@ impl Surroundings for Hands {
     fn reach(&self, _: FaultPoint) {}
 }
 
-impl replicant::Surroundings for Hands {
+impl replicant::Platform for Hands {
     fn load_identity(&self) -> Result<Option<ReplicantIdentity>, replicant::DiskError> {
         let bytes = self.0.machine.drive.load_identity();
         let identity = bytes.map(|bytes| ReplicantIdentity::decode(&bytes));

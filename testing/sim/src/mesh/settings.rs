@@ -5,17 +5,17 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use quorate_broker::{
-    AuthenticationConfig, BrokerConfig, Carrier, ListenerConfig, Neighbours, SharedStrategy,
+    AuthenticationConfig, BrokerConfig, ListenerConfig, ListenerTransport, Peers, SharedStrategy,
 };
-use quorate_core::{Beginning, NodeSettings};
+use quorate_core::{BootstrapMode, NodeSettings};
 use quorate_core::{CompactionConfig, CoreConfig};
 use quorate_model::cluster::ClusterName;
-use quorate_model::retained::RetainedBound;
+use quorate_model::retained::RetainedQuota;
 use quorate_model::timing::Timing;
 use quorate_mqtt::limits::Limits;
 use quorate_replicant::ReplicantSettings;
 use quorate_transport::{CookieKey, TransportConfig};
-use quorate_wiring::Heeding;
+use quorate_wiring::BrokerObserver;
 use tokio::sync::watch;
 
 use crate::mesh::machine::{PORT, address};
@@ -29,7 +29,7 @@ const CLUSTER: &str = "mesh";
 /// Derived once: that takes longer than much of a run, as it should.
 static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER));
 
-pub fn core(process: &Process, neighbours: &Neighbours) -> NodeSettings {
+pub fn core(process: &Process, neighbours: &Peers) -> NodeSettings {
     let machine = &process.machine;
     let snapshots = process.world.plan.snapshots;
     NodeSettings {
@@ -41,8 +41,8 @@ pub fn core(process: &Process, neighbours: &Neighbours) -> NodeSettings {
         cookie: Some(COOKIE.clone()),
         pki: None,
         beginning: match machine.id {
-            1 => Beginning::Alone,
-            _ => Beginning::Told,
+            1 => BootstrapMode::Alone,
+            _ => BootstrapMode::Told,
         },
         shards: 2,
         timing: Timing::DEFAULT,
@@ -63,7 +63,7 @@ pub fn core(process: &Process, neighbours: &Neighbours) -> NodeSettings {
     }
 }
 
-pub fn replicant(process: &Process, neighbours: &Neighbours) -> ReplicantSettings {
+pub fn replicant(process: &Process, neighbours: &Peers) -> ReplicantSettings {
     let machine = &process.machine;
     let cores = 1..=process.world.plan.cores;
     let seeds = cores.map(|it| format!("{}:{PORT}", address(it)));
@@ -80,7 +80,7 @@ pub fn replicant(process: &Process, neighbours: &Neighbours) -> ReplicantSetting
         transport: transport(),
         environment: environment(),
         hash_seed: NodeContext::current().draw(Rng::draw),
-        heed: Arc::new(Heeding::new(neighbours.clone())),
+        heed: Arc::new(BrokerObserver::new(neighbours.clone())),
         courier: Arc::new(neighbours.clone()),
         clients: Arc::new(|| None),
     }
@@ -96,13 +96,13 @@ pub fn broker(process: &Process) -> BrokerConfig {
             first_packet_timeout: Duration::from_secs(5),
             max_bytes_rate: None,
             max_messages_rate: None,
-            carrier: Carrier::TCP,
+            carrier: ListenerTransport::TCP,
         }],
         authentication: AuthenticationConfig::default(),
         limits: Limits::default(),
         max_partial_packet_bytes: 1 << 20,
         max_sessions: 1_000,
-        retained_bound: RetainedBound {
+        retained_bound: RetainedQuota {
             messages: 1_000,
             bytes: 1 << 20,
         },

@@ -9,12 +9,12 @@ use crate::mesh::oracle::Oracle;
 use crate::mesh::plan::MeshPlan;
 use crate::network::Weather;
 use crate::runtime::lock;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 
 #[derive(Debug)]
 pub struct World {
     pub plan: MeshPlan,
-    pub planted: Planted,
+    pub planted: ActiveMutant,
     pub oracle: Mutex<Oracle>,
     pub weather: Arc<Weather>,
     load_is_over: AtomicBool,
@@ -23,7 +23,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(plan: MeshPlan, planted: Planted, keeps_story: bool) -> Self {
+    pub fn new(plan: MeshPlan, planted: ActiveMutant, keeps_story: bool) -> Self {
         Self {
             oracle: Mutex::new(Oracle::new(keeps_story)),
             load_is_over: AtomicBool::new(false),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_core::{Core, CoreMetrics, Role};
-use quorate_core::{CoreNode, Membership, Phase, Stage};
+use quorate_core::{CoreNode, MemberStage, Membership, Phase};
 use quorate_model::ids::{ClusterId, NodeId};
 
 use crate::runtime::lock;
@@ -103,7 +103,7 @@ fn settled_member(node: &CoreNode) -> Result<(Membership, Core), String> {
     match (identity.membership(), node.core()) {
         (Some(membership), Some(core))
             if phase == Phase::Member
-                && membership.stage == Stage::Member
+                && membership.stage == MemberStage::Member
                 && identity.joining.is_none() =>
         {
             Ok((membership.clone(), core))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_core::Lookout;
+use quorate_core::BootstrapDiscovery;
 use quorate_model::ids::ClusterId;
 use tokio::sync::watch;
 
@@ -26,7 +26,7 @@ impl Guide {
     }
 }
 
-impl Lookout for Guide {
+impl BootstrapDiscovery for Guide {
     fn places(&self) -> watch::Receiver<Option<Vec<String>>> {
         let now_ms = turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
         let search = self.world.plan.search.as_ref();

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::ids::{Epoch, MessageNumber};
-use quorate_model::message_log::{Portion, PublishId};
+use quorate_model::ids::{Epoch, Offset};
+use quorate_model::message_log::{MessageBatch, PublishId};
 
 /// What the topics of those begin with who hang up before they have an answer, and come again by
 /// way of another node. Nothing is promised of their order.
@@ -19,11 +19,11 @@ pub struct Note {
 /// All that is known of one shard. Topics are unique.
 #[derive(Debug, Default)]
 pub struct LogBook {
-    found: BTreeMap<MessageNumber, String>,
-    numbers: BTreeMap<String, MessageNumber>,
+    found: BTreeMap<Offset, String>,
+    numbers: BTreeMap<String, Offset>,
     acknowledged: Vec<String>,
     /// Nobody needs those before it.
-    free: MessageNumber,
+    free: Offset,
     /// Those that a client sends again, since it has no answer.
     again: Vec<Note>,
 }
@@ -45,17 +45,17 @@ impl LogBook {
         Some(note)
     }
 
-    pub fn free(&self) -> MessageNumber {
+    pub fn free(&self) -> Offset {
         self.free
     }
 
-    pub fn set_free(&mut self, before: MessageNumber) {
+    pub fn set_free(&mut self, before: Offset) {
         self.free = self.free.max(before);
     }
 
     /// A core has these messages from `from` on. It has all that others have there, and the
     /// same.
-    pub fn check(&mut self, from: MessageNumber, portion: &Portion) -> Result<(), String> {
+    pub fn check(&mut self, from: Offset, portion: &MessageBatch) -> Result<(), String> {
         let mut seen = BTreeMap::new();
         for message in portion.messages() {
             seen.insert(message.number, message.topic.to_owned());

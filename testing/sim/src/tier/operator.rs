@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::{CoreNode, JoinError, JoinOrder, Phase, Stage, WorkError};
+use quorate_core::{CoreNode, JoinError, JoinOptions, MemberStage, OperationError, Phase};
 use quorate_model::cluster::rules::JoinRefusal;
 use quorate_model::state::reply::Rejection;
-use quorate_transport::admission::{AdmissionRefusal, AskError};
+use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
 
 use crate::runtime::{NodeContext, lock};
 use crate::tier::event::Observation;
@@ -70,7 +70,7 @@ impl Operator {
                 .world
                 .fail("first starts make one cluster", detail);
         }
-        let settled = membership.filter(|membership| membership.stage == Stage::Member);
+        let settled = membership.filter(|membership| membership.stage == MemberStage::Member);
         if id == 1 && desk.target.is_none() {
             desk.target = settled.map(|membership| membership.cluster);
         }
@@ -128,7 +128,7 @@ impl Operator {
         }
         let core = NodeContext::current().draw(|rng| rng.pick(&members).clone());
         self.tell(format!("says that {core} could be asked too"));
-        let order = JoinOrder {
+        let order = JoinOptions {
             core,
             token: None,
             may_wipe: true,
@@ -148,7 +148,7 @@ impl Operator {
                 tokio::time::sleep(LOOK).await;
                 continue;
             };
-            let order = JoinOrder {
+            let order = JoinOptions {
                 core: core.clone(),
                 token: Some(token),
                 may_wipe: true,
@@ -215,8 +215,9 @@ impl Operator {
     }
 }
 
-fn is_name_taken(error: &WorkError) -> bool {
-    let WorkError::Join(JoinError::Asking(AskError::Refused { refusal, .. })) = error else {
+fn is_name_taken(error: &OperationError) -> bool {
+    let OperationError::Join(JoinError::Asking(AdmissionError::Refused { refusal, .. })) = error
+    else {
         return false;
     };
     matches!(

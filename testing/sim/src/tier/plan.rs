@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_core::FaultPoint;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 
 use crate::fault::{Fault, FaultKind};
 use crate::schedule::Snapshots;
@@ -28,7 +28,7 @@ pub struct TierPlan {
     /// Nobody tells the machines to join: they find each other.
     pub search: Option<SearchPlan>,
     /// The bug that all of them have.
-    pub planted: Planted,
+    pub planted: ActiveMutant,
 }
 
 /// How discovery leads cores to each other that start for the first time.
@@ -126,7 +126,7 @@ impl TierPlan {
             traps,
             faults: planner.faults,
             search: None,
-            planted: Planted::NOTHING,
+            planted: ActiveMutant::NOTHING,
         }
     }
 
@@ -173,7 +173,7 @@ impl TierPlan {
             traps,
             faults: planner.faults,
             search: Some(SearchPlan { expects, finds_ms }),
-            planted: Planted::NOTHING,
+            planted: ActiveMutant::NOTHING,
         }
     }
 

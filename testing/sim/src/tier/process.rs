@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quinn::AsyncUdpSocket;
 use quorate_core::IoMode;
-use quorate_core::{CoreNode, DiskError, FaultPoint, NodeIdentity, Surroundings};
+use quorate_core::{CoreNode, DiskError, FaultPoint, NodeIdentity, Platform};
 use quorate_model::ids::NodeId;
 use quorate_raft_store::{Engine, StoreError};
 
@@ -149,7 +149,7 @@ impl DiskUser for Process {
 /// The machine in the hands of one process.
 struct Hands(Arc<Process>);
 
-impl Surroundings for Hands {
+impl Platform for Hands {
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
         let bytes = self.0.machine.drive.load_identity();
         let identity = bytes.map(|bytes| NodeIdentity::decode(&bytes)).transpose();

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::CoreNode;
-use quorate_model::ids::{Epoch, MessageNumber, Revision, SessionId};
-use quorate_model::message_log::{KeptMessage, MessageWriter, PublishId, UnreleasedId};
+use quorate_model::ids::{Epoch, Offset, Revision, SessionId};
+use quorate_model::message_log::{MessageWriter, PublishId, StoredMessage, UnreleasedId};
 use quorate_model::state::command::Command;
 
 use crate::runtime::{NodeContext, lock};
@@ -59,7 +59,7 @@ impl Scribe {
         let stayed: Vec<Note> = (0..count).map(|_| self.next_note("")).collect();
         let mut messages = MessageWriter::default();
         for note in guest.iter().chain([&leaver]).chain(&stayed) {
-            messages.add(&KeptMessage {
+            messages.add(&StoredMessage {
                 id: Some(note.id),
                 topic: &note.topic,
                 rest: &[7; REST_BYTES],
@@ -103,7 +103,7 @@ impl Scribe {
     /// Reads all that is not free, and says now and then that it is.
     async fn read(self) {
         let (process, world) = (&self.process, &self.process.world);
-        let mut next = MessageNumber::default();
+        let mut next = Offset::default();
         loop {
             let from = next.max(lock(&world.log_book).free());
             let read = match process.is_inside() {
@@ -112,7 +112,7 @@ impl Scribe {
             };
             // It may have left meanwhile.
             let Some(portion) = read.filter(|_| process.is_inside()) else {
-                next = MessageNumber::default();
+                next = Offset::default();
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };

@@ -3,12 +3,12 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use quorate_core::{Beginning, NodeSettings};
+use quorate_core::{BootstrapMode, NodeSettings};
 use quorate_core::{CompactionConfig, CoreConfig};
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::member::Roles;
 use quorate_model::timing::Timing;
-use quorate_transport::{CookieKey, NoMessages, TransportConfig};
+use quorate_transport::{CookieKey, NoForwarding, TransportConfig};
 
 use crate::runtime::NodeContext;
 use crate::tier::environment::environment;
@@ -40,8 +40,8 @@ pub fn of(process: &Process) -> NodeSettings {
         cookie: search.map(|_| COOKIE.clone()),
         pki: None,
         beginning: match search {
-            Some(_) => Beginning::Together(Arc::new(Guide::new(process))),
-            None => Beginning::Alone,
+            Some(_) => BootstrapMode::Together(Arc::new(Guide::new(process))),
+            None => BootstrapMode::Alone,
         },
         shards: 1,
         timing: Timing::DEFAULT,
@@ -50,7 +50,7 @@ pub fn of(process: &Process) -> NodeSettings {
             ..TransportConfig::default()
         },
         environment: environment(),
-        courier: Arc::new(NoMessages),
+        courier: Arc::new(NoForwarding),
         clients: Arc::new(|| None),
         planted: process.world.plan.planted,
         tune: Box::new(move |config| CoreConfig {

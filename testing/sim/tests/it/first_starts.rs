@@ -1,7 +1,7 @@
 //! Cores that start for the first time: never two clusters, and one in the end.
 
 use quorate_faults::scale;
-use quorate_model::mutant::{Mutant, Planted};
+use quorate_model::mutant::{ActiveMutant, Mutant};
 use quorate_sim::first_starts::plan::FirstPlan;
 use quorate_sim::first_starts::run;
 
@@ -12,9 +12,9 @@ fn they_are_one_cluster_whatever_happens_to_them() {
     let (mut released, mut crashed, mut worst) = (0, 0, 0);
     for seed in 0..scale::rounds(500, SEEDS) {
         let plan = FirstPlan::new(seed);
-        let outcome = run(&plan, Planted::NOTHING);
+        let outcome = run(&plan, ActiveMutant::NOTHING);
         assert_eq!(outcome.violation, None, "{plan}");
-        assert_eq!(outcome, run(&plan, Planted::NOTHING));
+        assert_eq!(outcome, run(&plan, ActiveMutant::NOTHING));
         released += outcome.released;
         crashed += outcome.crashed;
         worst = worst.max(outcome.settled_ms.unwrap());
@@ -27,7 +27,7 @@ fn they_are_one_cluster_whatever_happens_to_them() {
 
 #[test]
 fn each_rule_is_needed() {
-    if !Planted::IS_POSSIBLE {
+    if !ActiveMutant::IS_POSSIBLE {
         return;
     }
     for mutant in [
@@ -37,7 +37,7 @@ fn each_rule_is_needed() {
         Mutant::ReplicantsCounted,
     ] {
         let breaks = |seed: &u64| {
-            let violation = run(&FirstPlan::new(*seed), Planted::new(mutant)).violation;
+            let violation = run(&FirstPlan::new(*seed), ActiveMutant::new(mutant)).violation;
             violation.is_some_and(|what| what.contains("there are the clusters"))
         };
         let found = (0..SEEDS).find(breaks);

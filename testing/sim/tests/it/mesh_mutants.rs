@@ -7,7 +7,7 @@
     reason = "which seed found a bug is worth knowing"
 )]
 
-use quorate_model::mutant::{Mutant, Planted};
+use quorate_model::mutant::{ActiveMutant, Mutant};
 use quorate_sim::fault::{Fault, FaultKind};
 use quorate_sim::mesh::feed_lag;
 use quorate_sim::mesh::plan::MeshPlan;
@@ -119,7 +119,7 @@ fn plan(seed: u64, mutant: Mutant) -> MeshPlan {
 fn find(mutant: Mutant) -> Option<(MeshPlan, Violation)> {
     let mut plans = SEEDS.map(|seed| plan(seed, mutant));
     plans.find_map(|plan| {
-        let outcome = runner::run_mesh(&plan, Planted::new(mutant), false);
+        let outcome = runner::run_mesh(&plan, ActiveMutant::new(mutant), false);
         Some((plan, outcome.violation?))
     })
 }
@@ -130,7 +130,7 @@ fn assert_found((mutant, signs): &(Mutant, &[&str])) {
     };
     println!("{mutant:?}: seed {}: {violation:?}", plan.seed);
     assert!(signs.contains(&violation.invariant), "not one of {signs:?}");
-    let control = runner::run_mesh(&plan, Planted::NOTHING, false);
+    let control = runner::run_mesh(&plan, ActiveMutant::NOTHING, false);
     assert_eq!(control.violation, None, "without the bug");
 }
 
@@ -156,7 +156,7 @@ fn those_plans_pass_without_a_bug() {
         Mutant::NobodyGivenUp,
     ] {
         for seed in SEEDS {
-            let outcome = runner::run_mesh(&plan(seed, mutant), Planted::NOTHING, false);
+            let outcome = runner::run_mesh(&plan(seed, mutant), ActiveMutant::NOTHING, false);
             assert_eq!(outcome.violation, None, "seed {seed}, {mutant:?}");
         }
     }
@@ -167,7 +167,7 @@ fn those_plans_pass_without_a_bug() {
 #[test]
 #[ignore = "takes minutes: run by .ci/full"]
 fn a_replicant_that_is_misled_begins_anew_and_goes_on() {
-    let planted = Planted::new(Mutant::FeedOffByOne);
+    let planted = ActiveMutant::new(Mutant::FeedOffByOne);
     let measured = feed_lag::measure(8, 4_000, planted).unwrap();
     assert!(measured.misfits > 0);
     // Who proposes the next changes has to see the last.

@@ -2,7 +2,7 @@
 //! story.
 
 use quorate_faults::scale;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 use quorate_sim::mesh::plan::MeshPlan;
 use quorate_sim::mesh::reach::MeshReach;
 use quorate_sim::runner;
@@ -12,14 +12,19 @@ fn some_mesh_seeds_keep_every_promise_and_tell_one_story() {
     let mut reach = MeshReach::default();
     let mut traces = Vec::new();
     let seeds = scale::rounds(1, 4);
-    runner::run_mesh_seeds(1001..=1000 + seeds, 2, Planted::NOTHING, |_, outcome| {
-        assert_eq!(outcome.violation, None);
-        reach += outcome.reach;
-        traces.push((outcome.trace, outcome.events));
-        true
-    });
+    runner::run_mesh_seeds(
+        1001..=1000 + seeds,
+        2,
+        ActiveMutant::NOTHING,
+        |_, outcome| {
+            assert_eq!(outcome.violation, None);
+            reach += outcome.reach;
+            traces.push((outcome.trace, outcome.events));
+            true
+        },
+    );
     assert_eq!(traces.len() as u64, seeds);
-    let again = runner::run_mesh(&MeshPlan::new(1001), Planted::NOTHING, false);
+    let again = runner::run_mesh(&MeshPlan::new(1001), ActiveMutant::NOTHING, false);
     assert_eq!((again.trace, again.events), traces[0]);
     if scale::is_full() {
         assert!(reach.acknowledged > 200, "{reach}");
@@ -39,7 +44,7 @@ const FAILED_ONCE: [u64; 6] = [2_827_029_838, 50_433, 70_200, 60_495, 720_154, 5
 #[test]
 fn seeds_that_failed_once_pass() {
     for seed in FAILED_ONCE {
-        let outcome = runner::run_mesh(&MeshPlan::new(seed), Planted::NOTHING, false);
+        let outcome = runner::run_mesh(&MeshPlan::new(seed), ActiveMutant::NOTHING, false);
         assert_eq!(outcome.violation, None, "seed {seed}");
     }
 }

@@ -7,7 +7,7 @@
     reason = "which seed found a bug is worth knowing"
 )]
 
-use quorate_model::mutant::{Mutant, Planted};
+use quorate_model::mutant::{ActiveMutant, Mutant};
 use quorate_sim::oracle::{NOTHING_PANICS, Violation};
 use quorate_sim::runner;
 use quorate_sim::tier::plan::TierPlan;
@@ -41,7 +41,7 @@ fn signs(mutant: Mutant) -> &'static [&'static str] {
 /// The first seed that finds the bug, and how.
 fn find(mutant: Mutant) -> Option<(u64, Violation)> {
     let mut found = None;
-    runner::run_seeds(SEEDS, JOBS, Planted::new(mutant), |seed, outcome| {
+    runner::run_seeds(SEEDS, JOBS, ActiveMutant::new(mutant), |seed, outcome| {
         found = outcome.violation.map(|violation| (seed, violation));
         found.is_none()
     });
@@ -55,7 +55,7 @@ fn assert_found(mutant: Mutant) {
     println!("{mutant:?}: seed {seed}: {violation:?}");
     let signs = signs(mutant);
     assert!(signs.contains(&violation.invariant), "not one of {signs:?}");
-    let control = runner::run_seed(seed, Planted::NOTHING);
+    let control = runner::run_seed(seed, ActiveMutant::NOTHING);
     assert_eq!(control.violation, None, "without the bug");
 }
 
@@ -107,7 +107,7 @@ fn snapshots_off_by_one_are_found() {
 #[ignore = "takes minutes: run by .ci/full"]
 fn cores_that_promise_to_everybody_form_two_clusters() {
     let plan = |seed| TierPlan {
-        planted: Planted::new(Mutant::PromisesToAll),
+        planted: ActiveMutant::new(Mutant::PromisesToAll),
         ..TierPlan::first_start(seed)
     };
     let mut found = None;

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use quorate_faults::scale;
-use quorate_model::mutant::Planted;
+use quorate_model::mutant::ActiveMutant;
 use quorate_sim::reach::Reach;
 use quorate_sim::schedule::Plan;
 use quorate_sim::{plan_text, runner};
@@ -14,17 +14,22 @@ fn raft_seeds_hold_invariants_and_cover_faults() {
     let seeds = scale::rounds(4, 60);
     let mut runs = 0;
     let mut reach = Reach::default();
-    runner::run_seeds(1001..=1000 + seeds, 2, Planted::NOTHING, |seed, outcome| {
-        assert_eq!(outcome.violation, None, "seed {seed}: {}", Plan::new(seed));
-        assert!(
-            outcome.answered > 100,
-            "seed {seed} answered {}",
-            outcome.answered
-        );
-        runs += 1;
-        reach += outcome.reach;
-        true
-    });
+    runner::run_seeds(
+        1001..=1000 + seeds,
+        2,
+        ActiveMutant::NOTHING,
+        |seed, outcome| {
+            assert_eq!(outcome.violation, None, "seed {seed}: {}", Plan::new(seed));
+            assert!(
+                outcome.answered > 100,
+                "seed {seed} answered {}",
+                outcome.answered
+            );
+            runs += 1;
+            reach += outcome.reach;
+            true
+        },
+    );
     assert_eq!(runs, seeds);
     if scale::is_full() {
         assert_reached_enough(&reach);
@@ -58,7 +63,7 @@ fn plans_that_failed_once_pass() {
         let path = file.expect("an entry of the corpus").path();
         let text = std::fs::read_to_string(&path).expect("a plan's text");
         let plan = plan_text::parse(&text).expect("a plan");
-        let outcome = runner::run(&plan, Planted::NOTHING, false);
+        let outcome = runner::run(&plan, ActiveMutant::NOTHING, false);
         assert_eq!(outcome.violation, None, "{}: {text}", path.display());
         plans += 1;
     }
@@ -68,15 +73,15 @@ fn plans_that_failed_once_pass() {
 #[test]
 fn a_seed_tells_one_story() {
     for seed in 1..=scale::rounds(1, 5) {
-        let one = runner::run_seed(seed, Planted::NOTHING);
-        let other = std::thread::spawn(move || runner::run_seed(seed, Planted::NOTHING));
+        let one = runner::run_seed(seed, ActiveMutant::NOTHING);
+        let other = std::thread::spawn(move || runner::run_seed(seed, ActiveMutant::NOTHING));
         let other = other.join().expect("the second run ends");
         assert_eq!(
             (one.trace, one.events),
             (other.trace, other.events),
             "seed {seed}"
         );
-        let neighbour = runner::run_seed(seed + 1000, Planted::NOTHING);
+        let neighbour = runner::run_seed(seed + 1000, ActiveMutant::NOTHING);
         assert_ne!(one.trace, neighbour.trace);
     }
 }

@@ -97,13 +97,13 @@ fn a_greeting_is_as_frozen() {
 fn answers_are_as_frozen() {
     let refused = refusals().into_iter().map(|(name, refusal)| {
         let name = format!("refused_{name}");
-        (name, Answer::Refused(refusal))
+        (name, HelloResponse::Refused(refusal))
     });
-    let welcome = ("welcome".to_owned(), Answer::Welcome(hello()));
+    let welcome = ("welcome".to_owned(), HelloResponse::Welcome(hello()));
     for (name, answer) in refused.chain([welcome]) {
         let encoded = answer.encode();
         let golden = golden(&name, &encoded);
-        assert_eq!(Answer::decode(&golden), Ok(answer), "{name}");
+        assert_eq!(HelloResponse::decode(&golden), Ok(answer), "{name}");
         assert_eq!(encoded, golden, "{name}");
     }
 }

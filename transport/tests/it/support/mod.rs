@@ -13,8 +13,9 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
 use quorate_transport::{
-    Authority, Caller, Credentials, Environment, Hello, LinkError, NodeKey, PROTOCOLS, Parts,
+    Caller, CertificateAuthority, Credentials, Environment, Hello, LinkError, NodeKey, PROTOCOLS,
     PeerDirectory, PeerIdentity, Serve, Service, Subject, Transport, TransportConfig,
+    TransportParts,
 };
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -56,8 +57,8 @@ pub(crate) fn now() -> Timestamp {
     Timestamp::new(since.unwrap().as_millis() as u64)
 }
 
-pub(crate) fn authority(cluster: u128) -> Authority {
-    Authority::make(ClusterId::new(cluster), 1, now()).unwrap()
+pub(crate) fn authority(cluster: u128) -> CertificateAuthority {
+    CertificateAuthority::make(ClusterId::new(cluster), 1, now()).unwrap()
 }
 
 /// A node as it is to be started.
@@ -66,7 +67,7 @@ pub(crate) struct Blueprint<'a> {
     pub(crate) cluster: u128,
     pub(crate) incarnation: u64,
     pub(crate) roles: Roles,
-    pub(crate) authority: &'a Authority,
+    pub(crate) authority: &'a CertificateAuthority,
     pub(crate) config: TransportConfig,
     pub(crate) socket: Option<UdpSocket>,
     pub(crate) key: Option<Vec<u8>>,
@@ -87,7 +88,7 @@ pub(crate) fn name(id: u64) -> NodeName {
 }
 
 impl<'a> Blueprint<'a> {
-    pub(crate) fn new(id: u64, authority: &'a Authority) -> Self {
+    pub(crate) fn new(id: u64, authority: &'a CertificateAuthority) -> Self {
         Self {
             id,
             cluster: 1,
@@ -134,7 +135,7 @@ impl<'a> Blueprint<'a> {
         let private = rustls::pki_types::PrivatePkcs8KeyDer::from(key.bytes().to_vec());
         let trusted = vec![self.authority.certificate().clone()];
         let directory = Arc::<PeerDirectory>::default();
-        let transport = Transport::start(Parts {
+        let transport = Transport::start(TransportParts {
             config: self.config,
             socket: environment.runtime.wrap_udp_socket(socket).unwrap(),
             environment,

@@ -8,8 +8,8 @@ fn name(id: u64) -> NodeName {
     NodeName::new(format!("core{id}@h")).unwrap()
 }
 
-fn sighting(id: u64) -> Sighting {
-    Sighting {
+fn sighting(id: u64) -> ProbeResponse {
+    ProbeResponse {
         node: NodeId::new(id),
         name: name(id),
         roles: Roles::Core,
@@ -20,33 +20,33 @@ fn sighting(id: u64) -> Sighting {
     }
 }
 
-fn promise(founder: u64) -> Promise {
-    Promise {
+fn promise(founder: u64) -> BootstrapPromise {
+    BootstrapPromise {
         founder: NodeId::new(founder),
         founder_name: name(founder),
         cluster: ClusterId::new(u128::from(founder)),
     }
 }
 
-fn promised(id: u64, founder: u64) -> Sighting {
-    Sighting {
+fn promised(id: u64, founder: u64) -> ProbeResponse {
+    ProbeResponse {
         promise: Some(promise(founder)),
         ..sighting(id)
     }
 }
 
-fn forming(id: u64) -> Forming {
-    Forming::new(
+fn forming(id: u64) -> BootstrapState {
+    BootstrapState::new(
         NodeId::new(id),
         name(id),
         Some(3),
         &Timing::DEFAULT,
-        Planted::NOTHING,
+        ActiveMutant::NOTHING,
     )
 }
 
-fn round(seen: &[Sighting], promise: Option<Promise>) -> Round {
-    Round {
+fn round(seen: &[ProbeResponse], promise: Option<BootstrapPromise>) -> ProbeRound {
+    ProbeRound {
         began_with: promise,
         seen: seen.to_vec(),
         silent: Vec::new(),
@@ -54,7 +54,7 @@ fn round(seen: &[Sighting], promise: Option<Promise>) -> Round {
 }
 
 /// What a node does that has seen the same for long.
-fn steady(id: u64, promise: Option<Promise>, seen: &[Sighting]) -> Step {
+fn steady(id: u64, promise: Option<BootstrapPromise>, seen: &[ProbeResponse]) -> BootstrapAction {
     let (mut forming, round) = (forming(id), round(seen, promise.clone()));
     forming.step(0, promise.as_ref(), &round);
     forming.step(STEADY_MS, promise.as_ref(), &round)
@@ -64,27 +64,30 @@ fn steady(id: u64, promise: Option<Promise>, seen: &[Sighting]) -> Step {
 fn the_lowest_of_enough_begins_when_nothing_has_changed_for_a_while() {
     let others = [sighting(2), sighting(3)];
     let (mut one, all) = (forming(1), round(&others, None));
-    let waits = Step::Wait(Waiting::Steady { present: 3 });
+    let waits = BootstrapAction::Wait(WaitReason::Steady { present: 3 });
     assert_eq!(one.step(0, None, &all), waits);
     assert_eq!(one.step(STEADY_MS - 1, None, &all), waits);
-    assert_eq!(one.step(STEADY_MS, None, &all), Step::Propose);
+    assert_eq!(one.step(STEADY_MS, None, &all), BootstrapAction::Propose);
     // Another one comes, and the time begins again.
     let more = round(&[sighting(2), sighting(3), sighting(4)], None);
-    let waits = Step::Wait(Waiting::Steady { present: 4 });
+    let waits = BootstrapAction::Wait(WaitReason::Steady { present: 4 });
     assert_eq!(one.step(STEADY_MS + 1, None, &more), waits);
-    assert_eq!(one.step(2 * STEADY_MS + 1, None, &more), Step::Propose);
+    assert_eq!(
+        one.step(2 * STEADY_MS + 1, None, &more),
+        BootstrapAction::Propose
+    );
     let founder = name(1);
-    let follows = Step::Wait(Waiting::ForFounder { founder });
+    let follows = BootstrapAction::Wait(WaitReason::ForFounder { founder });
     assert_eq!(steady(2, None, &[sighting(1), sighting(3)]), follows);
 }
 
 #[test]
 fn what_holds_a_beginning_up() {
-    let present = |present| Waiting::ForCores {
+    let present = |present| WaitReason::ForCores {
         present,
         expected: 3,
     };
-    let with = |change: fn(&mut Sighting)| {
+    let with = |change: fn(&mut ProbeResponse)| {
         let mut odd = sighting(3);
         change(&mut odd);
         vec![sighting(2), odd]
@@ -97,7 +100,7 @@ fn what_holds_a_beginning_up() {
         (with(|odd| odd.roles = Roles::Replicant), present(2)),
         (
             with(|odd| odd.expects = Some(5)),
-            Waiting::OtherNumber {
+            WaitReason::OtherNumber {
                 name: name(3),
                 theirs: 5,
                 ours: 3,
@@ -105,44 +108,48 @@ fn what_holds_a_beginning_up() {
         ),
         (
             with(|odd| odd.is_joining = true),
-            Waiting::ForJoiner { name: name(3) },
+            WaitReason::ForJoiner { name: name(3) },
         ),
         (
             with(|odd| odd.name = name(1)),
-            Waiting::SameName { name: name(1) },
+            WaitReason::SameName { name: name(1) },
         ),
         (
             [with(|odd| odd.name = name(2)), vec![sighting(4)]].concat(),
-            Waiting::SameName { name: name(2) },
+            WaitReason::SameName { name: name(2) },
         ),
         (
             vec![sighting(2), promised(3, 9)],
-            Waiting::Promised {
+            WaitReason::Promised {
                 name: name(3),
                 founder: name(9),
             },
         ),
         (
             vec![sighting(2), promised(3, 3), sighting(4)],
-            Waiting::ForFounder { founder: name(3) },
+            WaitReason::ForFounder { founder: name(3) },
         ),
     ] {
-        assert_eq!(steady(1, None, &seen), Step::Wait(waiting), "{seen:?}");
+        assert_eq!(
+            steady(1, None, &seen),
+            BootstrapAction::Wait(waiting),
+            "{seen:?}"
+        );
     }
     // One that was told to form a cluster alone, and could not, holds nobody up.
-    let told = Sighting {
+    let told = ProbeResponse {
         expects: None,
         ..promised(4, 4)
     };
     let seen = [sighting(2), sighting(3), told];
-    assert_eq!(steady(1, None, &seen), Step::Propose);
+    assert_eq!(steady(1, None, &seen), BootstrapAction::Propose);
     let mut one = forming(1);
-    let silent = Round {
+    let silent = ProbeRound {
         silent: vec!["10.0.0.4:4370".to_owned()],
         ..round(&[sighting(2), sighting(3)], None)
     };
     let silent_one = "10.0.0.4:4370".to_owned();
-    let waits = Step::Wait(Waiting::ForAnswer { silent: silent_one });
+    let waits = BootstrapAction::Wait(WaitReason::ForAnswer { silent: silent_one });
     assert_eq!(one.step(0, None, &silent), waits);
     assert_eq!(one.step(9 * STEADY_MS, None, &silent), waits);
 }
@@ -150,18 +157,21 @@ fn what_holds_a_beginning_up() {
 #[test]
 fn a_founder_asks_until_it_has_enough_promises() {
     let own = Some(promise(2));
-    let ask = |ids: &[u64]| Step::Ask(ids.iter().copied().map(NodeId::new).collect());
+    let ask = |ids: &[u64]| BootstrapAction::Ask(ids.iter().copied().map(NodeId::new).collect());
     for (seen, step) in [
         (vec![sighting(4), sighting(3), sighting(1)], ask(&[1, 3])),
         (vec![promised(4, 2), sighting(3), sighting(1)], ask(&[1])),
-        (vec![promised(4, 2), promised(3, 2)], Step::Form),
+        (vec![promised(4, 2), promised(3, 2)], BootstrapAction::Form),
         (vec![promised(4, 2), promised(4, 2), sighting(1)], ask(&[1])),
         (vec![promised(4, 2), promised(3, 7), sighting(5)], ask(&[5])),
         // A lower one has begun as well, and neither can have enough.
-        (vec![promised(4, 2), promised(3, 1)], Step::Release),
+        (
+            vec![promised(4, 2), promised(3, 1)],
+            BootstrapAction::Release,
+        ),
         (
             vec![promised(4, 2), promised(3, 7)],
-            Step::Wait(Waiting::ForCores {
+            BootstrapAction::Wait(WaitReason::ForCores {
                 present: 2,
                 expected: 3,
             }),
@@ -175,23 +185,29 @@ fn a_founder_asks_until_it_has_enough_promises() {
 fn a_promise_lasts_as_long_as_its_founder_means_it() {
     let given = Some(promise(1));
     let founder = name(1);
-    let waits = Step::Wait(Waiting::ForFounder {
+    let waits = BootstrapAction::Wait(WaitReason::ForFounder {
         founder: founder.clone(),
     });
-    let silent = Step::Wait(Waiting::FounderSilent { founder });
+    let silent = BootstrapAction::Wait(WaitReason::FounderSilent { founder });
     assert_eq!(steady(2, given.clone(), &[promised(1, 1)]), waits);
     assert_eq!(steady(2, given.clone(), &[sighting(3)]), silent);
-    assert_eq!(steady(2, given.clone(), &[sighting(1)]), Step::Release);
-    let joining = Sighting {
+    assert_eq!(
+        steady(2, given.clone(), &[sighting(1)]),
+        BootstrapAction::Release
+    );
+    let joining = ProbeResponse {
         is_joining: true,
         ..sighting(1)
     };
     assert_eq!(steady(2, given.clone(), &[joining]), waits);
-    let reborn = Sighting {
+    let reborn = ProbeResponse {
         node: NodeId::new(9),
         ..sighting(1)
     };
-    assert_eq!(steady(2, given.clone(), &[reborn]), Step::Release);
+    assert_eq!(
+        steady(2, given.clone(), &[reborn]),
+        BootstrapAction::Release
+    );
     // The founder may have answered before it had promised anything.
     let early = round(&[sighting(1)], None);
     assert_eq!(forming(2).step(0, given.as_ref(), &early), waits);
@@ -199,27 +215,27 @@ fn a_promise_lasts_as_long_as_its_founder_means_it() {
 
 #[test]
 fn whoever_sees_a_cluster_joins_it() {
-    let inside = |id, cluster| Sighting {
+    let inside = |id, cluster| ProbeResponse {
         cluster: Some(ClusterId::new(cluster)),
         ..sighting(id)
     };
     for promise in [None, Some(promise(1)), Some(promise(2))] {
         let seen = [inside(3, 77), sighting(4)];
-        assert_eq!(steady(1, promise, &seen), Step::Join(CLUSTER));
+        assert_eq!(steady(1, promise, &seen), BootstrapAction::Join(CLUSTER));
     }
     let two = [inside(3, 78), inside(4, 77)];
     let (one, other) = (CLUSTER, ClusterId::new(78));
-    let waits = Step::Wait(Waiting::TwoClusters { one, other });
+    let waits = BootstrapAction::Wait(WaitReason::TwoClusters { one, other });
     assert_eq!(steady(1, None, &two), waits);
-    let mut joiner = Forming::new(
+    let mut joiner = BootstrapState::new(
         NodeId::new(1),
         name(1),
         None,
         &Timing::DEFAULT,
-        Planted::NOTHING,
+        ActiveMutant::NOTHING,
     );
     let alone = round(&[sighting(2), sighting(3)], None);
-    let waits = Step::Wait(Waiting::ForCluster);
+    let waits = BootstrapAction::Wait(WaitReason::ForCluster);
     assert_eq!(joiner.step(0, None, &alone), waits);
     assert_eq!(joiner.step(9 * STEADY_MS, None, &alone), waits);
 }
@@ -228,7 +244,7 @@ fn whoever_sees_a_cluster_joins_it() {
 fn one_promise_at_a_time() {
     let may = |held: Option<u64>, asked| {
         let held = held.map(promise);
-        may_promise(held.as_ref(), &promise(asked), Planted::NOTHING)
+        may_promise(held.as_ref(), &promise(asked), ActiveMutant::NOTHING)
     };
     assert!(may(None, 1));
     assert!(may(Some(1), 1));

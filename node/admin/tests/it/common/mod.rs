@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use quorate_admin::api::{HistoryEvent, TokenInfo, TokenState, Work, WorkKind};
+use quorate_admin::api::{HistoryEvent, Operation, OperationKind, TokenInfo, TokenState};
 use quorate_admin::{AdminClient, AdminSocket, serve_tcp, serve_unix};
 use scripted_node::{Script, ScriptedNode};
 use tempfile::TempDir;
@@ -27,9 +27,9 @@ pub(crate) fn event() -> HistoryEvent {
     }
 }
 
-pub(crate) fn work() -> Work {
-    Work {
-        kind: WorkKind::Join,
+pub(crate) fn work() -> Operation {
+    Operation {
+        kind: OperationKind::Join,
         step: "learner".to_owned(),
         done: Some(12),
         total: Some(34),

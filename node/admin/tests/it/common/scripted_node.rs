@@ -7,17 +7,17 @@ use std::sync::Mutex;
 
 use futures::FutureExt;
 use quorate_admin::api::{
-    BanInfo, BanPage, BanRequest, ClientInfo, ClientPage, ClusterStatus, CreateTokenRequest,
-    DiscoveryStatus, FoundPlace, HistoryEvent, JoinRequest, KeptSessionInfo, KeptSessionPage,
-    NewToken, NodeState, NodeStatus, Phase, Problem, Quorum, RouteInfo, RoutePage, Secret,
-    SessionInfo, ThisNode, TokenInfo, WaitingInfo, Work,
+    BacklogInfo, BanInfo, BanPage, BanRequest, ClientInfo, ClientPage, ClusterStatus,
+    CreateTokenRequest, DiscoveredAddress, DiscoveryStatus, HistoryEvent, JoinRequest, NewToken,
+    NodeState, NodeStatus, Operation, PersistentSessionInfo, PersistentSessionPage, Phase, Problem,
+    Quorum, RouteInfo, RoutePage, Secret, SessionInfo, ThisNode, TokenInfo,
 };
-use quorate_admin::{Check, ClientControl, Control, Metric, Reply, Span};
+use quorate_admin::{AdminService, Check, ClientService, Metric, PageRequest, Reply};
 
 pub(crate) struct Script {
     pub(crate) status: ClusterStatus,
     /// One for each question; the last stays.
-    pub(crate) work: VecDeque<Work>,
+    pub(crate) work: VecDeque<Operation>,
     pub(crate) tokens: Vec<TokenInfo>,
     pub(crate) history: Vec<HistoryEvent>,
     pub(crate) checks: Vec<Check>,
@@ -79,7 +79,7 @@ impl ScriptedNode {
     }
 }
 
-impl Control for ScriptedNode {
+impl AdminService for ScriptedNode {
     fn status(&self) -> Reply<'_, ClusterStatus> {
         self.answer("status", |script| script.status.clone())
     }
@@ -109,7 +109,7 @@ impl Control for ScriptedNode {
         self.change("leave", ())
     }
 
-    fn work(&self) -> Reply<'_, Option<Work>> {
+    fn work(&self) -> Reply<'_, Option<Operation>> {
         self.answer("work", |script| match script.work.len() {
             0 | 1 => script.work.front().cloned(),
             _ => script.work.pop_front(),
@@ -122,7 +122,7 @@ impl Control for ScriptedNode {
                 strategy: "dns".to_owned(),
                 enabled: true,
                 answered_s: Some(2),
-                found: vec![FoundPlace {
+                found: vec![DiscoveredAddress {
                     address: "10.0.0.1:4370".to_owned(),
                     answer: None,
                 }],
@@ -163,7 +163,7 @@ impl Control for ScriptedNode {
         self.change("finish_rotation", ())
     }
 
-    fn clients(&self) -> &dyn ClientControl {
+    fn clients(&self) -> &dyn ClientService {
         self
     }
 
@@ -213,8 +213,8 @@ pub(crate) fn status() -> ClusterStatus {
 }
 
 /// One client, one route and one ban, and more of each.
-impl ClientControl for ScriptedNode {
-    fn list_clients(&self, span: Span) -> Reply<'_, ClientPage> {
+impl ClientService for ScriptedNode {
+    fn list_clients(&self, span: PageRequest) -> Reply<'_, ClientPage> {
         self.answer(format!("list_clients {}", shown(&span)), |_| ClientPage {
             clients: vec![client(&["a/b"])],
             total: 7,
@@ -230,30 +230,30 @@ impl ClientControl for ScriptedNode {
         self.change(format!("kick_client {id}"), ())
     }
 
-    fn list_sessions(&self, span: Span) -> Reply<'_, KeptSessionPage> {
+    fn list_sessions(&self, span: PageRequest) -> Reply<'_, PersistentSessionPage> {
         self.answer(format!("list_sessions {}", shown(&span)), |_| {
             session_page()
         })
     }
 
-    fn neediest_sessions(&self, limit: u32) -> Reply<'_, KeptSessionPage> {
+    fn neediest_sessions(&self, limit: u32) -> Reply<'_, PersistentSessionPage> {
         self.answer(format!("neediest_sessions {limit}"), |_| session_page())
     }
 
-    fn show_session(&self, client: String) -> Reply<'_, KeptSessionInfo> {
+    fn show_session(&self, client: String) -> Reply<'_, PersistentSessionInfo> {
         self.answer(format!("show_session {client}"), |_| session(&["a/b"]))
     }
 
-    fn list_routes(&self, span: Span) -> Reply<'_, RoutePage> {
+    fn list_routes(&self, span: PageRequest) -> Reply<'_, RoutePage> {
         self.answer(format!("list_routes {}", shown(&span)), |_| route_page())
     }
 
-    fn match_routes(&self, topic: String, span: Span) -> Reply<'_, RoutePage> {
+    fn match_routes(&self, topic: String, span: PageRequest) -> Reply<'_, RoutePage> {
         let asked = format!("match_routes {topic} {}", shown(&span));
         self.answer(asked, |_| route_page())
     }
 
-    fn list_bans(&self, span: Span) -> Reply<'_, BanPage> {
+    fn list_bans(&self, span: PageRequest) -> Reply<'_, BanPage> {
         self.answer(format!("list_bans {}", shown(&span)), |_| BanPage {
             bans: vec![BanInfo {
                 who: "user:mallory".to_owned(),
@@ -275,17 +275,17 @@ impl ClientControl for ScriptedNode {
     }
 }
 
-fn shown(span: &Span) -> String {
+fn shown(span: &PageRequest) -> String {
     format!("{:?} {}", span.from, span.limit)
 }
 
-fn session(filters: &[&str]) -> KeptSessionInfo {
-    KeptSessionInfo {
+fn session(filters: &[&str]) -> PersistentSessionInfo {
+    PersistentSessionInfo {
         client: "meter-7".to_owned(),
         node: None,
         ends: Some("2026-12-24T18:00:00Z".to_owned()),
         behind: 12_345,
-        waiting: Some(WaitingInfo {
+        waiting: Some(BacklogInfo {
             messages: 12,
             bytes: 3_400,
             is_all: true,
@@ -295,8 +295,8 @@ fn session(filters: &[&str]) -> KeptSessionInfo {
     }
 }
 
-fn session_page() -> KeptSessionPage {
-    KeptSessionPage {
+fn session_page() -> PersistentSessionPage {
+    PersistentSessionPage {
         sessions: vec![session(&[])],
         total: 3,
         next: Some("next".to_owned()),

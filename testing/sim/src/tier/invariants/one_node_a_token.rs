@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::cluster::candidate::Admission;
+use quorate_model::cluster::candidate::JoinCredential;
 use quorate_model::cluster::event::EventKind;
 use quorate_model::ids::{NodeId, TokenId};
 
@@ -26,7 +26,7 @@ impl Invariant for OneNodeAToken {
         for entry in &step.log {
             let EventKind::Admitted {
                 node,
-                admission: Admission::Token(token),
+                admission: JoinCredential::Token(token),
                 ..
             } = entry
             else {
